@@ -19,7 +19,8 @@ Usage: install.sh [OPTIONS] PROGRAM...
                    [default: \$ORCHESTRATOR_DOWNLOAD_URL${release_url:+, or else $release_url}]
   --format FORMAT  deb, rpm or tarball [default: the system's package for root, unless the
                    program is in /usr/local/bin already; otherwise tarball]
-  --prefix DIR     unpack the tarball there [default: /usr/local for root, otherwise ~/.local]
+  --prefix DIR     unpack the tarball there, with the programs in DIR/bin
+                   [default: /usr/local for root, otherwise ~/.local]
 
 Examples:
   sudo sh install.sh --url target/packages orchestrator    # the .deb also starts a cluster
@@ -69,7 +70,7 @@ parse_arguments() {
     shift
   done
 
-  [ -n "$programs" ] || usage_error "name the programs to install: orchestrator, store or both"
+  [ -n "$programs" ] || usage_error "name the programs to install, as in: orchestrator store"
   [ -n "$url" ] || usage_error "say where the downloads are, by --url or ORCHESTRATOR_DOWNLOAD_URL"
   case $url in
     http://* | https://*) ;;
@@ -127,6 +128,21 @@ format_for() {
   fi
 }
 
+# The units of the tarballs name /usr/local, so another prefix gets no service.
+is_system_wide() { [ "$prefix" = /usr/local ] && is_root; }
+
+# systemd prefers a tarball's unit to a package's. With both, upgrading the package has no effect.
+refuse_mixed_formats() {
+  unit=lib/systemd/system/$1.service
+  if [ "$(format_for "$1")" != tarball ]; then
+    [ ! -e "/usr/local/$unit" ] || fail "$1 is installed from a tarball, which would hide the package.
+Use --format tarball, or first disable the service and delete /usr/local/$unit and /usr/local/bin/$1"
+  elif is_system_wide; then
+    [ ! -e "/usr/$unit" ] || fail "$1 is installed from a package, which the tarball would hide.
+Use --format deb or --format rpm, or first remove the package"
+  fi
+}
+
 # Copies a file of the release into the scratch folder.
 download() {
   say "Downloading $1"
@@ -167,9 +183,6 @@ download_program() {
     || fail "$file does not match its checksum; nothing was installed"
   mv "$scratch/$file" "$scratch/$1.$kind"
 }
-
-# The units of the tarballs name /usr/local, so another prefix gets no service.
-is_system_wide() { [ "$prefix" = /usr/local ] && is_root; }
 
 # Removes the copies of a file that killed runs have left. Each name ends with the id of its process.
 remove_stale_copies() {
@@ -266,6 +279,7 @@ main() {
   parse_arguments "$@"
   choose_prefix
   check_machine
+  for program in $programs; do refuse_mixed_formats "$program"; done
 
   scratch=$(mktemp -d)
   : >"$scratch/staged"
