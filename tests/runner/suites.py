@@ -151,10 +151,15 @@ ALL = (
     ),
     Suite(
         "readme",
-        "the commands of README.md, read from the page",
+        "the commands of README.md and of the store's tutorial, read from the pages",
         commands=('python3 -B tests/suites/readme/run --binaries "$BINARIES"',),
         needs="root and etcdctl",
-        paths=("README.md", "orchestrator/examples/hello.yaml", "tests/suites/readme/"),
+        paths=(
+            "README.md",
+            "orchestrator/examples/hello.yaml",
+            "store/docs/start.md",
+            "tests/suites/readme/",
+        ),
         minutes=1,
     ),
     Suite(

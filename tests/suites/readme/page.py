@@ -3,6 +3,11 @@
 import re
 
 
+def blocks(page: str) -> list[str]:
+    """Returns the text of each fenced block of shell commands."""
+    return re.findall(r"^```sh\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
+
+
 def commands(page: str) -> list[str]:
     """Returns each line of a fenced block and each code span of several words, in their order."""
     parts = page.split("```")
