@@ -11,6 +11,8 @@ from check_process import run_script
 from check_steps import Step
 from check_table import Attempt, render
 
+INTERRUPTED = "interrupted; run it again to go on. After --repeat, name only the unfinished steps"
+
 
 class Run:
     def __init__(self, work: Path, candidate: Candidate, steps: Sequence[Step]) -> None:
