@@ -134,12 +134,23 @@ is_system_wide() { [ "$prefix" = /usr/local ] && is_root; }
 # systemd prefers a tarball's unit to a package's. With both, upgrading the package has no effect.
 refuse_mixed_formats() {
   unit=lib/systemd/system/$1.service
-  if [ "$(format_for "$1")" != tarball ]; then
-    [ ! -e "/usr/local/$unit" ] || fail "$1 is installed from a tarball, which would hide the package.
-Use --format tarball, or first disable the service and delete /usr/local/$unit and /usr/local/bin/$1"
-  elif is_system_wide; then
-    [ ! -e "/usr/$unit" ] || fail "$1 is installed from a package, which the tarball would hide.
-Use --format deb or --format rpm, or first remove the package"
+  remove_package="remove the package with apt remove or dnf remove (apt purge deletes the data)"
+  remove_tarball="run systemctl disable --now $1, and delete /usr/local/$unit and /usr/local/bin/$1"
+  chosen=$(format_for "$1")
+  [ "$chosen" != tarball ] || is_system_wide || return 0
+
+  if [ -e "/usr/$unit" ] && [ -e "/usr/local/$unit" ]; then
+    fail "$1 is installed from both a package and a tarball.
+To keep the tarball, $remove_package.
+To keep the package, $remove_tarball"
+  elif [ "$chosen" != tarball ] && [ -e "/usr/local/$unit" ]; then
+    fail "$1 is installed from a tarball, which would hide the package.
+To upgrade it, use --format tarball.
+To change to the package, first $remove_tarball"
+  elif [ "$chosen" = tarball ] && [ -e "/usr/$unit" ]; then
+    fail "$1 is installed from a package, which the tarball would hide.
+To upgrade it, use --format deb or --format rpm, without --prefix.
+To change to the tarball, first $remove_package"
   fi
 }
 
