@@ -1,6 +1,7 @@
 """Runs the members that the store's tutorial starts by hand.
 
-The page's next section installs a service, which is left to tests/suites/install.
+The page's next section is about the service: tests/suites/install installs it, and
+tests/suites/debian starts it.
 """
 
 import page
