@@ -65,3 +65,34 @@ async fn of_two_copies_one_keeps_the_timeline_and_its_own_writers_never_fence_it
     });
     Box::pin(race).await
 }
+
+#[tokio::test]
+async fn an_entry_stays_in_the_store_while_the_disk_with_its_mirror_is_unmounted()
+-> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (place, unmounted) = (dir.path().join("place"), dir.path().join("unmounted"));
+    let outage = with_stopped_store(dir.path().join("store"), async |store| {
+        let mirror = Mirror::new(&Location::folder(place.clone()), None);
+        let stored = Stored::new(store, &mirror.create_place_id(None).await?);
+        stored.begin(Heartbeat::default().child(catalog::token()?, Timestamp::now()), &[]).await?;
+        let catalog = Catalog::open(stored, mirror, None).await?;
+
+        // Only the store's copy of an entry has this mark.
+        let marked = [Entry { is_being_pruned: true, ..add(&catalog, 0).await? }];
+        catalog.stored.put_entries(&marked).await?;
+
+        std::fs::rename(&place, &unmounted)?;
+        let removed = catalog.remove(&marked[0]).await;
+        std::fs::rename(&unmounted, &place)?;
+
+        catalog.synchronize().await?;
+        assert_eq!(catalog.stored.entries().await?, marked);
+        assert!(removed.is_err());
+
+        catalog.remove(&marked[0]).await?;
+        catalog.synchronize().await?;
+        assert_eq!(catalog.stored.entries().await?, []);
+        Ok(())
+    });
+    Box::pin(outage).await
+}

@@ -133,7 +133,10 @@ impl Catalog {
     /// Takes an entry off the list. Its data are the caller's to delete.
     #[tasks::boxed]
     pub async fn remove(&self, entry: &Entry) -> anyhow::Result<()> {
+        // On an unmounted disk the deletion finds no file and succeeds. If the store then forgot
+        // the entry, `synchronize` would bring it back without its data.
         self.mirror.delete_entry(&self.timeline, entry).await?;
+        self.mirror.ensure_mounted().await?;
         self.stored.delete_entry(entry).await
     }
 
