@@ -142,6 +142,7 @@ refuse_mixed_formats() {
   if [ -e "/usr/$unit" ] && [ -e "/usr/local/$unit" ]; then
     fail "$1 is installed from both a package and a tarball.
 To keep the tarball, $remove_package.
+That stops the service, so then run systemctl enable --now $1.
 To keep the package, $remove_tarball"
   elif [ "$chosen" != tarball ] && [ -e "/usr/local/$unit" ]; then
     fail "$1 is installed from a tarball, which would hide the package.

@@ -11,7 +11,7 @@ from check_process import run_script
 from check_steps import Step
 from check_table import Attempt, render
 
-INTERRUPTED = "interrupted; run it again to go on. With --repeat, drop the names that have ended"
+INTERRUPTED = "interrupted; run it again to go on. With --repeat, name only the unfinished steps"
 
 
 class Run:
