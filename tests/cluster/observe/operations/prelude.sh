@@ -31,6 +31,24 @@ forwarding() {
   until grep -q Forwarding forwarded || ! kill -0 "$forwarder"; do sleep 0.05; done
 }
 
+# attach_too_late POD runs a pod with --attach, and prints the first warning or error.
+# A full pipe holds the command just before it attaches. Meanwhile the shim's socket is hidden, as
+# when the container has exited and the kubelet does not know yet.
+attach_too_late() {
+  local socket pipe_bytes=$((16 * $(getconf PAGESIZE)))
+  {
+    head -c "$pipe_bytes" /dev/zero
+    k run "$1" --attach --image testbox:v1 -- sleep 3600 2>&1 || true
+  } | {
+    k wait "pod/$1" --for create && k wait "pod/$1" --for condition=Ready
+    socket=$(find "$DATA" -path "*$(field "pod/$1" '{.metadata.uid}')*" -name shim.sock)
+    mv "$socket" "$socket.hidden"
+    grep --text --max-count 1 -E '^(warning|error):'
+    mv "$socket.hidden" "$socket"
+    k delete pod "$1"
+  }
+}
+
 # offers LINE prints what bash offers at the end of the program's arguments.
 offers() {
   eval "$("$PROGRAM" completion bash)"

@@ -6,6 +6,7 @@ use http_body_util::BodyExt as _;
 use serde_json::Value;
 use user_client::{Client, with_query};
 
+use super::session::Refused;
 use super::{Container, Streams, has_terminal};
 use crate::print;
 
@@ -32,18 +33,21 @@ impl Container<'_> {
                  prompt.\nIf you don't see a command prompt, try pressing enter.",
             );
         }
-        match self.connect(&[], stdin, tty).await {
-            Ok(session) => drop(session.run(Streams::standard()?).await?),
-            Err(error) => {
-                print::note(&format!(
-                    "warning: couldn't attach to pod/{}, falling back to streaming logs: {}",
-                    pod.name(),
-                    error.message()
-                ));
-                print_log(self.client, &with_query(&log, &[("follow", "true")]), printed).await?;
-            }
-        }
-        Ok(())
+
+        // The container may have exited meanwhile. If the kubelet knows, it refuses the connection.
+        // If not, the refusal comes in the session.
+        let refusal = match self.connect(&[], stdin, tty).await {
+            Ok(session) => match session.run(Streams::standard()?).await {
+                Ok(_) => return Ok(()),
+                Err(error) => error.downcast::<Refused>()?.0,
+            },
+            Err(error) => error.message(),
+        };
+        print::note(&format!(
+            "warning: couldn't attach to pod/{}, falling back to streaming logs: {refusal}",
+            pod.name()
+        ));
+        print_log(self.client, &with_query(&log, &[("follow", "true")]), printed).await.map(drop)
     }
 }
 

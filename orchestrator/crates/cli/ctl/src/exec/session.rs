@@ -35,6 +35,11 @@ pub(crate) struct Session {
     pub(super) tty: bool,
 }
 
+/// The server's last message, if it has no exit code: the command could not be started or joined.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Refused(pub(super) String);
+
 /// Our ends of the command's streams. `input` is read only by a session with `stdin`.
 pub(crate) struct Streams {
     pub(crate) input: OwnedFd,
@@ -149,5 +154,5 @@ fn exit_code(status: &Value) -> Result<u8> {
     let cause =
         items(&status["details"]["causes"]).iter().find(|cause| cause["reason"] == "ExitCode");
     let code = cause.and_then(|cause| text(&cause["message"]).parse().ok());
-    code.with_context(|| text(&status["message"]).to_owned())
+    code.ok_or_else(|| Refused(text(&status["message"]).to_owned()).into())
 }
