@@ -31,7 +31,8 @@ forwarding() {
   until grep -q Forwarding forwarded || ! kill -0 "$forwarder"; do sleep 0.05; done
 }
 
-# attach_too_late POD runs a pod with --attach, and prints the first warning or error.
+# attach_too_late POD runs a pod with --attach, and prints the first warning or error, then
+# a line that the container writes afterwards.
 # A full pipe holds the command just before it attaches. Meanwhile the shim's socket is hidden, as
 # when the container has exited and the kubelet does not know yet.
 attach_too_late() {
@@ -45,6 +46,8 @@ attach_too_late() {
     mv "$socket" "$socket.hidden"
     grep --text --max-count 1 -E '^(warning|error):'
     mv "$socket.hidden" "$socket"
+    k exec "$1" -- testbox write /proc/1/fd/1 $'written later\n'
+    grep --text --max-count 1 'written later'
     k delete pod "$1"
   }
 }

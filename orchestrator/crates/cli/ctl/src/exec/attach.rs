@@ -7,7 +7,7 @@ use serde_json::Value;
 use user_client::{Client, with_query};
 
 use super::session::Refused;
-use super::{Container, Streams, has_terminal};
+use super::{Container, Streams, has_terminal, terminal};
 use crate::print;
 
 impl Container<'_> {
@@ -47,7 +47,10 @@ impl Container<'_> {
             "warning: couldn't attach to pod/{}, falling back to streaming logs: {refusal}",
             pod.name()
         ));
-        print_log(self.client, &with_query(&log, &[("follow", "true")]), printed).await.map(drop)
+        let followed_log = with_query(&log, &[("follow", "true")]);
+        let printing = print_log(self.client, &followed_log, printed);
+        let result = if tty { terminal::until_signal(printing).await } else { printing.await };
+        result.map(drop)
     }
 }
 

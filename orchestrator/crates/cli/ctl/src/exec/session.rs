@@ -35,7 +35,7 @@ pub(crate) struct Session {
     pub(super) tty: bool,
 }
 
-/// The server's last message, if it has no exit code: the command could not be started or joined.
+/// The server's message, if a session ends with neither output nor an exit code.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Refused(pub(super) String);
@@ -80,16 +80,24 @@ async fn receive(
     mut stderr: File,
 ) -> Result<u8> {
     let mut stream = pin!(stream);
+    let mut has_output = false;
     while let Some(message) = stream.next().await {
         let Message::Binary(bytes) = message.context(LOST)? else { continue };
         let (output, bytes) = match &bytes[..] {
             [STDOUT, bytes @ ..] => (&mut stdout, bytes),
             [STDERR, bytes @ ..] => (&mut stderr, bytes),
             [STATUS, status @ ..] if !status.is_empty() => {
-                return exit_code(&serde_json::from_slice(status)?);
+                let status: Value = serde_json::from_slice(status)?;
+                let message = text(&status["message"]).to_owned();
+                return match exit_code(&status) {
+                    Some(code) => Ok(code),
+                    None if has_output => bail!(message),
+                    None => bail!(Refused(message)),
+                };
             }
             _ => continue,
         };
+        has_output |= !bytes.is_empty();
         output.write_all(bytes).await?;
         output.flush().await?;
     }
@@ -147,12 +155,32 @@ fn file(stream: OwnedFd) -> File {
     File::from_std(stream.into())
 }
 
-fn exit_code(status: &Value) -> Result<u8> {
+fn exit_code(status: &Value) -> Option<u8> {
     if status["status"] == "Success" {
-        return Ok(0);
+        return Some(0);
     }
     let cause =
         items(&status["details"]["causes"]).iter().find(|cause| cause["reason"] == "ExitCode");
-    let code = cause.and_then(|cause| text(&cause["message"]).parse().ok());
-    code.ok_or_else(|| Refused(text(&status["message"]).to_owned()).into())
+    cause.and_then(|cause| text(&cause["message"]).parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn failure_after(output: &[u8]) -> anyhow::Error {
+        let status = json!({"status": "Failure", "message": "gone"}).to_string();
+        let frames = [frame(STDOUT, output), frame(STATUS, status.as_bytes())];
+        let stream = futures_util::stream::iter(frames).map(Ok);
+        let scratch = || File::from_std(tempfile::tempfile().unwrap());
+        receive(stream, scratch(), scratch()).await.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn a_failure_is_a_refusal_only_before_any_output() {
+        // A server opens a session with an empty frame.
+        let (early, late) = (failure_after(b"").await, failure_after(b"text").await);
+        assert_eq!((early.to_string().as_str(), early.is::<Refused>()), ("gone", true));
+        assert_eq!((late.to_string().as_str(), late.is::<Refused>()), ("gone", false));
+    }
 }

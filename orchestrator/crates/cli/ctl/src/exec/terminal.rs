@@ -20,16 +20,26 @@ impl Drop for Restore {
 ///
 /// The signals that end a process are caught meanwhile, or they would leave the terminal raw.
 pub(super) async fn in_raw_mode(session: impl Future<Output = Result<u8>>) -> Result<u8> {
+    until_signal(async {
+        let saved = Restore(tcgetattr(stdin()).context("cannot read the terminal's settings")?);
+        let mut raw = saved.0.clone();
+        cfmakeraw(&mut raw);
+        tcsetattr(stdin(), SetArg::TCSANOW, &raw).context("cannot set up the terminal")?;
+        session.await
+    })
+    .await
+}
+
+/// Runs `work`, and fails on a signal that would otherwise end the process.
+///
+/// A signal stays caught for the life of the process, so any long wait after `in_raw_mode` needs this.
+pub(super) async fn until_signal<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let mut hangup = signal(SignalKind::hangup())?;
     let mut quit = signal(SignalKind::quit())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let saved = Restore(tcgetattr(stdin()).context("cannot read the terminal's settings")?);
-    let mut raw = saved.0.clone();
-    cfmakeraw(&mut raw);
-    tcsetattr(stdin(), SetArg::TCSANOW, &raw).context("cannot set up the terminal")?;
     let name = tokio::select! {
-        code = session => return code,
+        result = work => return result,
         _ = hangup.recv() => "SIGHUP",
         _ = quit.recv() => "SIGQUIT",
         _ = interrupt.recv() => "SIGINT",
