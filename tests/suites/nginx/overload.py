@@ -128,6 +128,9 @@ def withstands(running: proxies.Proxies, name: str, mix: list[stalls.Stall], sou
             arriving = pool.submit(crowd.add, stall, BATCH)
             probes.probe()
             arriving.result()
+            # A request's wait begins when the proxy reads it. A visitor who overtook this batch
+            # would wait beside up to two batches of newer requests, and could be shed for them.
+            until("the batch has reached the proxy", crowd.has_reached_proxy, seconds=10)
         for _ in VISITS:
             crowd.step()
             probes.probe()

@@ -5,6 +5,7 @@ import ipaddress
 import socket
 import ssl
 import struct
+import subprocess
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
@@ -161,8 +162,33 @@ class Crowd:
                 if stall.step_read_bytes:
                     client.recv(stall.step_read_bytes)
 
+    def has_reached_proxy(self) -> bool:
+        """Whether the proxy has begun to read the data of every client that is still connected.
+
+        Data that exceeds a socket's receive buffer counts as begun. A batch has few such clients.
+        """
+        unread = unread_bytes(self.proxy_address)
+        return all(
+            unread.get(client.getsockname(), 0) < len(stall.data)
+            for client, stall in self.clients
+            if stall.data and is_established(client)
+        )
+
     def connected_requests(self) -> int:
         return sum(stall.requests for client, stall in self.clients if is_established(client))
+
+
+def unread_bytes(proxy_address: str) -> dict[tuple[str, int], int]:
+    """What waits in each socket of the proxy, accepted or not, by its client's address and port."""
+    ends = f"src {proxy_address} and dst {CROWD_NETWORK}"
+    sockets = subprocess.check_output(["ss", "-Htn", "state", "established", ends], text=True)
+
+    unread = {}
+    for received, _, _, peer in map(str.split, sockets.splitlines()):
+        # A socket for both families has peers such as [::ffff:198.18.0.1]:40000.
+        address, _, port = peer.rpartition(":")
+        unread[address.strip("[]").removeprefix("::ffff:"), int(port)] = int(received)
+    return unread
 
 
 def is_established(client: socket.socket) -> bool:

@@ -189,6 +189,34 @@ mod tests {
         }
     }
 
+    /// In kB, with the budget of a master that has 512 MB. Unread responses fill the rest of it.
+    #[test]
+    fn a_visitor_is_shed_once_newer_requests_from_many_addresses_exceed_their_share() {
+        let budget = 128_000;
+        for (stall_s, client, waiting, downloads, is_shed) in [
+            (1, "2001:db8:N::1", 1400, 0, false),
+            (1, "2001:db8:N::1", 1500, 0, true),
+            (4, "2001:db8:N::1", 1150, 0, false),
+            (4, "2001:db8:N::1", 1300, 0, true),
+            (1, "2001:db8:N::1", 750, 550, false),
+            (1, "2001:db8:N::1", 900, 550, true),
+            (1, "192.0.2.1", 1900, 0, false),
+        ] {
+            let mut all = vec![candidate(0, "192.0.2.2", 92, stall_s)];
+            let mut add = |count, kind, held| {
+                for _ in 0..count {
+                    all.push(Candidate { kind, ..candidate(all.len(), client, held, 0) });
+                }
+            };
+            add(waiting, Kind::Small, 66);
+            add(downloads, Kind::Download, 97);
+            add((budget - waiting * 66 - downloads * 97) / 162, Kind::Blocked, 162);
+
+            let shed = Shedding::default().victims(all, budget / 16, Instant::now());
+            assert_eq!(shed.contains(&0), is_shed, "{waiting} from {client}");
+        }
+    }
+
     #[test]
     fn addresses_that_were_shed_lately_go_before_a_download_that_pauses() {
         let crowd = |kind| beside_downloads("2001:db8:N::1", kind, 2);
