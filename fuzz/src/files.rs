@@ -1,4 +1,4 @@
-//! Files that are read as a whole: the store's database, a run beside it, and a backup in etcd's
+//! Files that are read as a whole: the store's database, a run of format 3 beside one, and a backup in etcd's
 //! format.
 //!
 //! Both come from outside now and then: from a disk that has aged, from somebody else's etcd. A
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use store::command::{Command, DeleteRange, KeyRange, LeaseId, Put, RangeQuery, Revision};
-use store::engine::{Budget, Engine, EngineConfig, Identity, Inspection, Storage, inspect_image};
+use store::engine::{Engine, EngineConfig, Identity, Inspection, Storage, inspect_image};
 use store::fault::{Error, Fault};
 use store::image::{self, Export, Image, Options, ReadError};
 use store::wal::{Disk as _, VolatileDisk};
@@ -20,11 +20,6 @@ use crate::Random;
 /// What the undamaged files are.
 struct Sound {
     database: Vec<u8>,
-    /// What came before the last few spills, and these.
-    early: Vec<u8>,
-    run: Vec<u8>,
-    /// Log entry and revision where the first ends, and after each spill.
-    cuts: Vec<(u64, Revision)>,
     inspection: Inspection,
     backup: Vec<u8>,
 }
@@ -48,20 +43,12 @@ fn sound() -> &'static Sound {
             });
         }
         commands.push(Command::Compact(Revision(40)));
-        let (mut early, mut cuts) = (Vec::new(), Vec::new());
         for (command, index) in commands.into_iter().zip(1..) {
             engine.apply(index, None, &[command]).expect("memory does not fail");
-            if index == 150 {
+            if index % 50 == 0 {
                 engine.checkpoint().expect("memory does not fail");
-                early = read(&disk, "state.redb");
-            } else if index > 150 && index % 50 == 0 {
-                spill(&engine);
-            }
-            if index >= 150 && index % 50 == 0 {
-                cuts.push((index, engine.reader().view().revision()));
             }
         }
-        let run = read(&disk, &run_name(&disk));
         engine.checkpoint().expect("memory does not fail");
         let export =
             Export::measure(engine.reader().consistent_snapshot()).expect("memory does not fail");
@@ -71,7 +58,7 @@ fn sound() -> &'static Sound {
         engine.close().expect("memory does not fail");
         let database = read(&disk, "state.redb");
         let inspection = inspect_image(&database).expect("a sound database");
-        Sound { database, early, run, cuts, inspection, backup }
+        Sound { database, inspection, backup }
     })
 }
 
@@ -83,19 +70,6 @@ fn patient(disk: &Arc<VolatileDisk>) -> EngineConfig {
 }
 
 const LONG: Duration = Duration::from_secs(3600);
-
-fn spill(engine: &Engine) {
-    let wanted = engine.reader().request_spill();
-    let mut durable = engine.reader().durable();
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("no I/O, no time");
-    let spilled = runtime.block_on(durable.wait_for(|durable| durable.index >= wanted));
-    assert!(spilled.is_ok(), "memory does not fail");
-}
-
-fn run_name(disk: &VolatileDisk) -> String {
-    let names = disk.list().expect("memory does not fail");
-    names.into_iter().find(|name| name.ends_with(".run")).expect("there is one")
-}
 
 fn read(disk: &VolatileDisk, name: &str) -> Vec<u8> {
     let file = disk.open(name).expect("the engine's file");
@@ -169,43 +143,51 @@ fn vouch(run: &mut [u8]) {
     }
 }
 
-/// A run with damage, beside its database: the store does not start, or it has what it had after
-/// some spill. If the checksums fit the damage, no more is asked than that nothing panics.
-pub fn seed_run(seed: u64) {
-    let sound = sound();
-    let mut random = Random::new(seed);
-    let mut run = sound.run.clone();
-    damage(&mut run, &mut random);
-    let is_vouched = random.once_in(2);
-    if is_vouched {
-        vouch(&mut run);
-    }
+/// The database and the run of a member of format 3.
+const FORMAT_3: [&[u8]; 2] = [
+    include_bytes!("../../store/crates/engine/tests/engine/format3/state.redb.zst"),
+    include_bytes!("../../store/crates/engine/tests/engine/format3/0000000000000001.run.zst"),
+];
+
+/// Converts that member's store, after `change` has had its run.
+fn convert(change: impl FnOnce(&mut Vec<u8>)) -> Result<Engine, Fault> {
+    let [database, mut run] = FORMAT_3.map(|packed| zstd::decode_all(packed).expect("it is sound"));
+    change(&mut run);
     let disk = Arc::new(VolatileDisk::default());
-    for (name, bytes) in [("state.redb", &sound.early), ("0000000000000007.run", &run)] {
+    for (name, bytes) in [("state.redb", &database), ("0000000000000007.run", &run)] {
         let written = disk.create(name).and_then(|file| file.write_at(0, bytes));
         written.expect("memory does not fail");
     }
-    let engine = match Engine::open(patient(&disk)) {
+    Engine::open(patient(&disk))
+}
+
+/// A run with damage, beside its database: the store does not start, or it has what it had after
+/// some spill. If the checksums fit the damage, no more is asked than that nothing panics.
+pub fn seed_run(seed: u64) {
+    let mut random = Random::new(seed);
+    let is_vouched = random.once_in(2);
+    let engine = match convert(|run| {
+        damage(run, &mut random);
+        if is_vouched {
+            vouch(run);
+        }
+    }) {
         Ok(engine) => engine,
         Err(Fault::Damaged(_)) => return,
         Err(other) => panic!("seed {seed}: {other}"),
     };
-    let applied = engine.applied().0;
+
     let view = engine.reader().view();
     let all = view.range(&RangeQuery::new(KeyRange::all()));
-    let budget = Budget { revisions: 1_000, bytes: usize::MAX };
-    let history = view.history(Revision(2), budget);
     if is_vouched {
         let is_told = |error: &Error| matches!(error, Error::Failed(Fault::Damaged(_)));
         assert!(all.is_ok() || all.as_ref().is_err_and(is_told), "seed {seed}");
         return;
     }
-    let cut = (applied.expect("the database has some"), view.revision());
-    assert!(sound.cuts.contains(&cut), "seed {seed}: {cut:?}");
-    // The first is of the empty store.
-    let revisions = history.expect("nothing is compacted yet").revised.len() + 1;
-    assert_eq!(Ok(revisions), usize::try_from(cut.1.0), "seed {seed}");
-    assert!(all.expect("it is there").count > 0, "seed {seed}");
+    let sound = convert(|_| {}).expect("it is sound").reader().view();
+    let [found, expected] =
+        [&view, &sound].map(|it| it.hash_kv(view.revision()).expect("it is readable"));
+    assert_eq!(found, expected, "seed {seed}");
 }
 
 /// A backup with damage: its digest does not hold, and whoever reads it all the same gets errors

@@ -24,7 +24,7 @@ pub mod txn;
 
 /// The naive model of the store's own tests: one truth for both.
 #[expect(dead_code, reason = "those look at more of it")]
-#[path = "../../store/tests/engine/model/mod.rs"]
+#[path = "../../store/crates/engine/tests/engine/model/mod.rs"]
 mod model;
 
 // The store's rewriter of `:authority`, which is private to its crate.

@@ -73,8 +73,8 @@ data:
       - job_name: kubelet
         scheme: https
         authorization: *token
-        # The kubelets of joined nodes have an authority of their own, which pods are not given. To
-        # verify them, mount pki/ca.crt and pki/kubelet-ca.crt of a master as one ca_file.
+        # A pod's ca.crt verifies every kubelet but one behind NAT or a proxy. Without such a
+        # node, put the ca_file from above in place of insecure_skip_verify.
         tls_config: &kubelets
           insecure_skip_verify: true
         kubernetes_sd_configs: &nodes

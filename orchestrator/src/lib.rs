@@ -1,7 +1,7 @@
 //! A Kubernetes-compatible orchestrator as a library.
 //!
 //! A program embeds the whole command line with [`cli::main`], and connects a cloud with
-//! [`cloud::Provider`]. `docs/library.md` says what else is kept from release to release.
+//! [`cloud::Provider`]. `docs/reference/library.md` says what else is kept from release to release.
 
 pub mod cli;
 #[doc(hidden)]

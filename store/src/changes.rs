@@ -6,9 +6,8 @@
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-
-use crate::command::{Access, Alarm, AlarmKind, AuthOp, Command, Outcome, Refusal};
-use crate::engine::Reader;
+use store_engine::command::{Access, Alarm, AlarmKind, AuthOp, Command, Outcome, Refusal};
+use store_engine::engine::Reader;
 
 /// Logs applied changes.
 pub(crate) struct Changes {
@@ -49,15 +48,6 @@ impl Changes {
         let mut active = self.active.lock();
         follow(&mut active, self.reader.view().alarms());
     }
-}
-
-/// The warning of a restore whose data have these alarms, if NOSPACE is among them.
-pub(crate) fn kept_nospace<'a>(
-    alarms: impl IntoIterator<Item = &'a Alarm>,
-) -> Option<&'static str> {
-    const WARNING: &str = "warning: the alarm NOSPACE is restored too. Puts are refused until \
-                           there is room and the alarm is disarmed";
-    alarms.into_iter().any(|alarm| alarm.kind == AlarmKind::NoSpace).then_some(WARNING)
 }
 
 /// Logs the difference between `active` and `now`, and updates `active`.
@@ -128,7 +118,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::command::{KeyRange, MemberId, PasswordHash, Permission};
+    use store_engine::command::{KeyRange, MemberId, PasswordHash, Permission};
 
     #[derive(Clone, Default)]
     struct Lines(Arc<Mutex<Vec<u8>>>);
@@ -167,13 +157,6 @@ mod tests {
         let last = said(|| follow(&mut active, &[corrupt]));
         assert_eq!(last.lines().count(), 1, "{last}");
         assert!(last.contains("alarm disarmed alarm=\"NOSPACE\" member=\"ab\""), "{last}");
-    }
-
-    #[test]
-    fn a_restore_warns_of_a_kept_nospace() {
-        let alarm = |kind| Alarm { member: MemberId(7), kind };
-        assert!(kept_nospace(&[alarm(AlarmKind::NoSpace)]).is_some());
-        assert_eq!(kept_nospace(&[alarm(AlarmKind::Corrupt)]), None);
     }
 
     #[test]

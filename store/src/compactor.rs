@@ -10,8 +10,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::command::Revision;
-use crate::config::AutoCompaction;
+use store_config::AutoCompaction;
+use store_engine::command::Revision;
 
 /// How often the revision rule looks.
 const REVISION_EVERY: Duration = Duration::from_secs(5 * 60);

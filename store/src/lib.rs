@@ -1,6 +1,6 @@
 //! A replicated MVCC key-value server that speaks the etcd v3 API, as a library: the `store`
-//! binary is a command line around [`Node`]. The modules stand in reading order; what each layer
-//! does and what must stay true is in `ARCHITECTURE.md`.
+//! binary is a command line around [`Node`]. This crate puts a member together from those in
+//! `crates/`; what each does and what must stay true is in `ARCHITECTURE.md`.
 //!
 //! # Inside another program
 //!
@@ -31,65 +31,31 @@
 //! allocator and no default of rustls. With JWT tokens it installs `jsonwebtoken`'s provider, unless
 //! the program has one.
 
-pub mod config;
-pub mod limits;
-
-#[cfg(feature = "seeded-bugs")]
-#[doc(hidden)]
-pub mod seeded_bugs;
-#[cfg(not(feature = "seeded-bugs"))]
-#[allow(unreachable_pub, reason = "public with the feature")]
-mod seeded_bugs;
-mod released;
-mod histogram;
-mod varint;
-
-pub mod command;
-pub mod fault;
-#[doc(hidden)]
-pub mod remedy;
-#[doc(hidden)]
-pub mod machine;
-
-#[doc(hidden)]
-pub mod engine;
-#[doc(hidden)]
-pub mod wal;
-
-pub mod compactor;
-pub mod lessor;
-#[doc(hidden)]
-pub mod raft;
-pub mod watch;
-
-pub mod image;
-pub mod backup;
-
-mod auth;
-mod random;
-mod changes;
-mod ids;
-mod rpc;
-mod cluster;
-
-mod http;
-mod listen;
-mod metered;
-mod pings;
-pub mod logging;
-mod metrics;
-mod slow;
-mod socket;
-mod tasks;
-mod tls;
-
-pub mod offline;
-
 mod node;
 
-pub use auth::TokenError;
+mod changes;
+mod cluster;
+pub mod compactor;
+pub mod logging;
+
+mod released;
+
+pub use store_server::auth::TokenError;
+pub use store_server::rpc::{API_VERSION, SERVER_VERSION};
+pub use store_server::tls::TlsError;
+
 pub use node::{Node, StartError};
 #[doc(hidden)]
 pub use released::bugs;
-pub use rpc::{API_VERSION, SERVER_VERSION};
-pub use tls::TlsError;
+pub use released::of_config::config;
+pub use released::of_engine::{command, fault, limits};
+#[doc(hidden)]
+pub use released::of_engine::{engine, machine, remedy, wal};
+pub use released::of_etcd_files::image;
+#[doc(hidden)]
+pub use released::of_raft::raft;
+#[cfg(feature = "seeded-bugs")]
+#[doc(hidden)]
+pub use released::of_raft::seeded_bugs;
+pub use released::of_server::{lessor, watch};
+pub use released::of_tools::{backup, offline};

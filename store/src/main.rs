@@ -40,6 +40,10 @@ fn main() -> ExitCode {
     let name = std::env::args_os().next().unwrap_or_default();
     let as_etcd = Path::new(&name).file_name().is_some_and(|name| name == "etcd");
     match parse_request() {
+        // Scripts may search the help of etcd for a flag.
+        Ok(Request::Help) if !as_etcd && std::env::args_os().any(|arg| arg == "-h") => {
+            print(&Config::brief_help())
+        }
         Ok(Request::Help) => print(&format!("{}\n{}", Config::help(), manual::HELP)),
         Ok(Request::Version) => print(&version(as_etcd)),
         Ok(Request::Run(config, warnings)) => {
@@ -94,7 +98,7 @@ fn raise_open_files() {
 }
 
 /// Runs until a signal arrives; returns that signal, or the exit code of a failure.
-fn run(config: Config) -> Result<Signal, ExitCode> {
+fn run(mut config: Config) -> Result<Signal, ExitCode> {
     let log = config.log.clone();
     let failure = |error: &dyn Error| logged_failure(&log, error);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -113,49 +117,67 @@ fn run(config: Config) -> Result<Signal, ExitCode> {
         );
         // Before anything that may take long: what process 1 does not listen for, the kernel drops.
         let mut signals = Signals::listen().map_err(|error| failure(&error))?;
-        let node = tokio::select! {
-            started = Node::start(config) => started.map_err(|error| failure(&error))?,
-            received = signals.next() => {
-                // To end in the midst of a start costs no more than a power cut.
-                tracing::info!(signal = received.as_str(), "received signal before the start was done");
-                return Ok(received);
+        loop {
+            if let Some(signal) = serve(config.clone(), &mut signals).await? {
+                return Ok(signal);
             }
-        };
-        let failed = async {
-            let ready = async {
-                node.ready().await;
-                notify::notify_systemd(notify::READY);
-                std::future::pending().await
-            };
-            tokio::select! {
-                reason = node.stopped() => reason,
-                never = ready => never,
-                never = allocator::release_freed_memory() => match never {},
-            }
-        };
-        let received = tokio::select! {
-            received = signals.next() => received,
-            stopped = failed => {
-                let (reason, code) = match &stopped {
-                    // As etcd: a supervisor that restarts on failure is not to bring it back.
-                    StopReason::Removed => (Node::REMOVED, ExitCode::SUCCESS),
-                    StopReason::Failed(reason) => (reason.as_str(), ExitCode::FAILURE),
-                };
-                tracing::error!(reason, "the store cannot go on");
-                node.shutdown().await;
-                return Err(code);
-            }
-        };
-        tracing::info!(signal = received.as_str(), "received signal; shutting down");
-        notify::notify_systemd(notify::STOPPING);
-        node.shutdown().await;
-tracing::info!("stopped");
-        Ok(received)
+            // Repeating --force-new-cluster would remove the members that were added since.
+            config.cluster.force_new_cluster = false;
+        }
     });
     // A start that was given up may still be reading data.
     runtime.shutdown_background();
     base::repeats::flush();
     ended
+}
+
+/// Runs a node until a signal arrives. `None` if it has stopped to be repaired by the next start.
+async fn serve(config: Config, signals: &mut Signals) -> Result<Option<Signal>, ExitCode> {
+    let log = config.log.clone();
+    let node = tokio::select! {
+        started = Node::start(config) => started.map_err(|error| logged_failure(&log, &error))?,
+        received = signals.next() => {
+            // To end in the midst of a start costs no more than a power cut.
+            let signal = received.as_str();
+            tracing::info!(signal, "received signal before the start was done");
+            return Ok(Some(received));
+        }
+    };
+    let ready = async {
+        node.ready().await;
+        notify::notify_systemd(notify::READY);
+        std::future::pending().await
+    };
+
+    let outcome = tokio::select! {
+        received = signals.next() => {
+            tracing::info!(signal = received.as_str(), "received signal; shutting down");
+            notify::notify_systemd(notify::STOPPING);
+            Ok(Some(received))
+        }
+        stopped = node.stopped() => match stopped {
+            StopReason::Repair => {
+                tracing::warn!("restarting to replace this member's damaged files");
+                Ok(None)
+            }
+            StopReason::Removed => {
+                tracing::error!(reason = Node::REMOVED, "the store cannot go on");
+                // As etcd: a supervisor that restarts on failure is not to bring it back.
+                Err(ExitCode::SUCCESS)
+            }
+            StopReason::Failed(reason) => {
+                tracing::error!(reason, "the store cannot go on");
+                Err(ExitCode::FAILURE)
+            }
+        },
+        never = ready => never,
+        never = allocator::release_freed_memory() => match never {},
+    };
+    node.shutdown().await;
+    if outcome.is_ok() {
+        tracing::info!("stopped");
+    }
+    outcome
 }
 
 /// The signals that stop the store.

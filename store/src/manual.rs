@@ -95,6 +95,10 @@ fn server_flags(help: &str) -> Vec<Arg> {
             group = line.trim_end_matches(':');
         }
         let Some(entry) = line.strip_prefix("  --") else { continue };
+        // A reason why flags have no effect, which may begin with another flag.
+        if entry.ends_with(':') {
+            continue;
+        }
         let (name, default) = entry.split_once(' ').unwrap_or((entry, ""));
         let flag = Arg::new(name.to_owned()).long(name.to_owned()).help_heading(group.to_owned());
         let flag = flag.help(lines.next().unwrap_or_default().trim().to_owned());

@@ -10,6 +10,7 @@ mod data;
 mod history;
 mod listeners;
 mod managed;
+mod takeover;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +22,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _};
+use store_config::{BackupConfig, Config, ConfigError, StorageKind};
+use store_engine::command::{Command, Outcome, Refusal, Revision, Sender};
+use store_engine::engine::{Applied, Observer, Reader};
+use store_engine::fault::{Fault, StopReason};
+use store_engine::limits::{ABANDONED_WAITERS_MAX, SPILL_LAST_DEADLINE};
+use store_engine::random::Random;
+use store_engine::wal;
+use store_raft::{self as raft, Peer, RaftConfig, Unavailable};
+use store_server::auth::{Gate, TokenError};
+use store_server::ids::Ids;
+use store_server::listen::{Threads, Workers};
+use store_server::metrics::Metrics;
+use store_server::rpc::{self, Leases, Member, Router, SharedHub};
+use store_server::slow::Slow;
+use store_server::tasks::Tasks;
+use store_server::tls::TlsError;
+use store_tools::backup::{Monitor, Status as BackupStatus};
+use store_tools::offline::{TakeoverError, rejoin};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::transport::{Channel, Endpoint};
@@ -29,27 +49,9 @@ use tonic::transport::{Channel, Endpoint};
 use self::backup::Backup;
 use self::bootstrap::{Bootstrapped, PendingCheck};
 use self::listeners::Listeners;
-use crate::auth::{Gate, TokenError};
-use crate::backup::{Monitor, Status as BackupStatus};
 use crate::changes::Changes;
-use crate::cluster::{self, corruption};
-use crate::command::{Command, Outcome, Refusal, Sender};
+use crate::cluster::{self, corruption, repair};
 use crate::compactor::Compactor;
-use crate::config::{BackupConfig, Config, ConfigError, StorageKind};
-use crate::engine::{Applied, Reader};
-use crate::fault::{Fault, StopReason};
-use crate::ids::Ids;
-use crate::limits::{ABANDONED_WAITERS_MAX, SPILL_LAST_DEADLINE};
-use crate::listen::{Threads, Workers};
-use crate::metrics::Metrics;
-use crate::offline::{KEPT_ETCD_DATABASE, TakeoverError, rejoin};
-use crate::raft::{self, Peer, RaftConfig, Unavailable};
-use crate::random::Random;
-use crate::rpc::{self, Leases, Member, Router, SharedHub};
-use crate::slow::Slow;
-use crate::tasks::Tasks;
-use crate::tls::TlsError;
-use crate::wal;
 
 /// Why a node cannot start: one line, with causes as sources.
 #[derive(Debug, thiserror::Error)]
@@ -110,11 +112,11 @@ pub struct Node {
     threads: Threads,
     tasks: Tasks,
     addresses: Vec<SocketAddr>,
-    /// Cancelled once the member has caught up and the cluster knows it.
-    ready: CancellationToken,
     /// The data outlive the process.
     persistent: bool,
     backup: Backup,
+    /// The earliest time to stop for a repair.
+    repair_at: Instant,
 }
 
 /// The components that see every applied entry, before its callers get their responses.
@@ -132,7 +134,7 @@ struct ApplyObservers {
 impl ApplyObservers {
     fn new(config: &Config, reader: &Reader, gate: Gate, log: wal::Tail) -> Self {
         gate.caught_up(reader.view().auth());
-        let lease_checkpoints = config.gates.enabled(crate::config::Gate::LeaseCheckpoint);
+        let lease_checkpoints = config.gates.enabled(store_config::Gate::LeaseCheckpoint);
         let backup = Arc::new(Monitor::new(config.cluster.backup.as_ref(), reader, log));
         Self {
             watching: Arc::new(SharedHub::new(reader.view().revision())),
@@ -169,13 +171,17 @@ impl Applying {
     }
 }
 
-impl raft::Observer for Applying {
+impl Observer for Applying {
     fn applied(&mut self, commands: &[Command], applied: &mut Applied, took: Duration) {
         self.observers.on_applied(commands, applied, took);
         if commands.iter().any(|command| matches!(command.parts().1, Command::Auth(_))) {
             self.observers.gate.caught_up(self.checkpoints.reader.view().auth());
         }
         self.checkpoints.applied(applied.index);
+    }
+
+    fn wants_replaced(&self) -> bool {
+        self.observers.watching.wants_previous()
     }
 
     fn reads_large_deletes(&self) -> bool {
@@ -206,7 +212,7 @@ impl Node {
         Self::start_boxed(config).await
     }
 
-    /// An async function is compiled in each crate that awaits it, and all of Raft with this one.
+    /// An async function is compiled in each crate that awaits it.
     #[inline(never)]
     fn start_boxed(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(Self::assemble(config))
@@ -214,11 +220,10 @@ impl Node {
 
     async fn assemble(config: Config) -> Result<Self, StartError> {
         let gate = gate(&config)?;
-        Box::pin(bootstrap::refuse_partial_takeover(&config)).await?;
         // Sockets first: a port in use must be reported before any data are touched.
         let listeners = Listeners::bind(&config).await?;
         let random = Random::from_system();
-        let Bootstrapped { engine, wal, ids, peers, members, taken_over, check } =
+        let Bootstrapped { engine, wal, ids, peers, members, check, repair_at } =
             Box::pin(bootstrap::bootstrap(&config, &listeners, &random)).await?;
         let reader = engine.reader();
 
@@ -226,11 +231,12 @@ impl Node {
         let tasks = Tasks::new();
         let stop = CancellationToken::new();
         let wal_timings = wal.timings();
-        let machine = raft::Applier::new(engine, Applying::new(&config, &reader, &observers));
+        let applying = Box::new(Applying::new(&config, &reader, &observers));
         let deadline = Duration::from_secs(5) + 2 * config.raft.election_timeout;
         let raft_config = raft_config(&config, ids, members, deadline, &random);
         let transport = rpc::Transport::new(peers.clone(), config.raft.election_timeout);
-        let raft = raft::start(raft_config, wal, machine, transport.clone()).await?;
+        let raft =
+            raft::start_member(raft_config, wal, engine, applying, transport.boxed()).await?;
         // Dropping this future stops everything it has started.
         let unfinished = [stop.clone().drop_guard(), raft.stop_on_drop()];
 
@@ -244,8 +250,6 @@ impl Node {
             raft,
             peers,
             links: transport.links,
-            taken_over,
-            etcd_database: config.disk.data_dir.join(KEPT_ETCD_DATABASE),
             promotions: 0.into(),
             wal: wal_timings,
             hashes: rpc::HashKvCache::default(),
@@ -267,23 +271,24 @@ impl Node {
             config: config.member.clone(),
             cluster: config.cluster.clone(),
         });
-        match serve(&member, &config, observers.clone(), abandoned, listeners, &tasks).await {
-            Ok((workers, threads, addresses, published)) => {
-                let ready = start_cluster_tasks(&member, &config, published, check, &tasks);
-                for guard in unfinished {
-                    guard.disarm();
-                }
-                let persistent = config.disk.storage == StorageKind::Disk;
-                let backup = Backup::start(&member, &config, observers.backup);
-                Ok(Self { member, workers, threads, tasks, addresses, ready, persistent, backup })
-            }
+        let served = serve(&member, &config, observers.clone(), abandoned, listeners, &tasks).await;
+        let (workers, threads, addresses, published) = match served {
+            Ok(served) => served,
             Err(error) => {
                 drop(unfinished);
                 tasks.finish().await;
                 member.raft.stopped().await;
-                Err(error)
+                return Err(error);
             }
+        };
+
+        start_cluster_tasks(&member, &config, published, check, &tasks);
+        for guard in unfinished {
+            guard.disarm();
         }
+        let persistent = config.disk.storage == StorageKind::Disk;
+        let backup = Backup::start(&member, &config, observers.backup);
+        Ok(Self { member, workers, threads, tasks, addresses, persistent, backup, repair_at })
     }
 
     /// Closes all TLS connections within four election timeouts, after their running calls. A
@@ -301,7 +306,7 @@ impl Node {
 
     /// Waits until the member has caught up with a majority that knows its client URLs.
     pub async fn ready(&self) {
-        self.ready.cancelled().await;
+        self.member.ready.cancelled().await;
     }
 
     /// The state of the continuous backup, if one is configured.
@@ -331,16 +336,7 @@ impl Node {
         &self,
     ) -> impl Fn(http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> + use<> {
         let workers = Arc::new(self.workers.clone());
-        move |request| Self::call(Arc::clone(&workers), request)
-    }
-
-    /// Not inlined, or the caller's crate would compile the router again.
-    #[inline(never)]
-    fn call(
-        workers: Arc<Workers>,
-        request: http::Request<Body>,
-    ) -> BoxFuture<'static, http::Response<Body>> {
-        Box::pin(async move { workers.call(request).await })
+        move |request| Arc::clone(&workers).call(request)
     }
 
     /// Functions that answer `KV.Txn` and `Watch.Watch` in the caller's task, without encoding. A
@@ -371,13 +367,24 @@ impl Node {
         Box::pin(self.member.locate_peers(own_url, candidates))
     }
 
+    /// The space quota that is in force, as far as this member has applied the log.
+    #[doc(hidden)]
+    pub fn quota_bytes(&self) -> Option<u64> {
+        self.member.quota_in_force()
+    }
+
     /// What [`Node::failed`] says of a member that was removed, which is no failure of its own.
     pub const REMOVED: &str = rpc::REMOVED;
+
+    /// What [`Node::failed`] says of a member that only has to be shut down and started again.
+    #[doc(hidden)]
+    pub const REPAIR: &str = "this member's files are damaged; its next start fetches new ones";
 
     /// Waits until the member has stopped by itself, or has nothing more to do, and says why.
     pub async fn failed(&self) -> String {
         match self.stopped().await {
             StopReason::Removed => Self::REMOVED.to_owned(),
+            StopReason::Repair => Self::REPAIR.to_owned(),
             StopReason::Failed(reason) => reason,
         }
     }
@@ -386,18 +393,29 @@ impl Node {
     #[doc(hidden)]
     pub async fn stopped(&self) -> StopReason {
         let mut fault = self.member.reader.fault();
-        tokio::select! {
-            () = cluster::removed(&self.member) => StopReason::Removed,
-            verdict = cluster::fence::verdict(&self.member) => verdict,
+        let repair_at = self.repair_at;
+        let reason = tokio::select! {
+            () = cluster::removed(&self.member) => return StopReason::Removed,
+            verdict = cluster::fence::verdict(&self.member) => return verdict,
+            () = repair::wait_until_due(&self.member, repair_at).boxed(), if self.persistent => {
+                return StopReason::Repair;
+            }
             stopped = self.member.raft.stopped() => match stopped {
                 raft::Stop::Asked => std::future::pending().await,
-                raft::Stop::Failed(reason) => StopReason::Failed(reason),
+                raft::Stop::Failed(reason) => reason,
             },
             fault = fault.wait_for(Option::is_some) => match fault.as_deref() {
-                Ok(Some(fault)) => StopReason::Failed(fault.to_string()),
+                Ok(Some(fault)) => fault.to_string(),
                 _ => std::future::pending().await,
             },
+        };
+
+        let is_damaged = matches!(*self.member.reader.fault().borrow(), Some(Fault::Damaged(_)));
+        if is_damaged && self.persistent && repair::prepare_restart(&self.member, repair_at).await {
+            tracing::error!(reason, "the store cannot go on with these files");
+            return StopReason::Repair;
         }
+        StopReason::Failed(reason)
     }
 
     /// Transfers leadership, answers the requests in flight, and then stops the peer port, Raft and
@@ -449,10 +467,12 @@ async fn serve(
     let alone = raft.is_sole_voter();
     if alone {
         // Nobody else can lead, so there is nothing to serve before this one does.
-        await_leadership(raft).await?;
+        // An entry that cannot be replayed stops the member, and only the engine knows why.
+        let cause = |error| reader.fault().borrow().clone().map_or(error, StartError::Engine);
+        await_leadership(raft).await.map_err(cause)?;
         leadership.mark_unchanged();
         leases.promote(raft.status().term, raft, reader, extend);
-        cluster::publish(member).await.map_err(StartError::Unavailable)?;
+        cluster::publish(member).await.map_err(StartError::Unavailable).map_err(cause)?;
     } else {
         leadership.mark_changed();
     }
@@ -487,22 +507,22 @@ async fn serve(
     Ok((workers, threads, addresses, alone))
 }
 
-/// Starts what a member does for its cluster. The token is that of [`Node::ready`].
+/// Starts what a member does for its cluster.
 fn start_cluster_tasks(
     member: &Arc<Member>,
     config: &Config,
     published: bool,
     check: PendingCheck,
     tasks: &Tasks,
-) -> CancellationToken {
+) {
     let own = || Arc::clone(member);
     let spawn = |what, task: BoxFuture<'static, ()>| {
         tasks.spawn(what, member.stopping.clone().run_until_cancelled_owned(task).map(drop));
     };
-    spawn("checkpoint turns", stagger_checkpoints(own()).boxed());
+    spawn("damage", cluster::damage::report(own()).boxed());
     spawn("probes", cluster::probe(own()).boxed());
     spawn("clocks", rpc::compare_clocks(own()).boxed());
-    spawn("links", rpc::link::maintain(own()).boxed());
+    spawn("links", rpc::link::maintain(own()));
     spawn("fence", cluster::fence::run(own()).boxed());
     if let Some(path) = config.cluster.desired_members_file.clone() {
         let asks = cluster::managed::ask_if_removed(own(), path.clone(), rpc::Dialer::new(config));
@@ -511,18 +531,16 @@ fn start_cluster_tasks(
         spawn("removal", managed::mark_when_removed(own(), config.disk.data_dir.clone()).boxed());
     }
     if let Some(delay) = config.cluster.auto_defrag_delay {
-        spawn("automatic defragmentation", cluster::auto_defrag::run(own(), delay).boxed());
+        member.reader.shrink_after(delay);
     }
     if let Some(every) = config.cluster.checks.corruption {
         spawn("corruption check", corruption::periodic_check(own(), every).boxed());
     }
-    if config.gates.enabled(crate::config::Gate::CompactHashCheck) {
+    if config.gates.enabled(store_config::Gate::CompactHashCheck) {
         let every = config.cluster.checks.compaction;
         spawn("compaction hash check", corruption::compact_hash_check(own(), every).boxed());
     }
-    let ready = member.ready.clone();
     let member = own();
-    let is_ready = ready.clone();
     let data_dir = config.disk.data_dir.clone();
     let publishing = async move {
         if !published {
@@ -534,35 +552,25 @@ fn start_cluster_tasks(
             cluster = format!("{:x}", member.ids.cluster),
             "ready to serve client requests"
         );
-        is_ready.cancel();
+        member.ready.cancel();
         if check != PendingCheck::None {
             corruption::check_until_confirmed(&member, check == PendingCheck::Repaired).await;
         }
         if check == PendingCheck::Repaired
             && let Err(error) = rejoin::done(&data_dir)
         {
-            tracing::warn!(%error, "cannot remove the marker of the repair");
+            tracing::warn!(%error, "cannot remove the marker that made this member rejoin");
         }
     };
     spawn("introduction", publishing.boxed());
-    ready
 }
 
-/// Keeps the engine's turn for checkpoints in step with the membership.
-async fn stagger_checkpoints(member: Arc<Member>) {
-    loop {
-        let members = member.raft.members();
-        member.reader.stagger_checkpoints(member.ids.member.0, members.iter().map(|peer| peer.id));
-        member.raft.members_changed(&members).await;
-    }
-}
-
-/// Spills everything applied, so that the next start needs no log for it, unless that times out or
+/// Writes everything applied, so that the next start needs no log for it, unless that times out or
 /// fails.
 async fn write_out(reader: &Reader) {
     let mut durable = reader.durable();
     let mut fault = reader.fault();
-    let wanted = reader.request_spill();
+    let wanted = reader.request_checkpoint();
     let written = async {
         tokio::select! {
             written = durable.wait_for(|durable| durable.index >= wanted) => drop(written),
@@ -631,15 +639,16 @@ impl CountedCheckpoints {
     fn applied(&mut self, index: u64) {
         if index - self.asked_at >= self.every {
             self.asked_at = index;
-            self.reader.request_spill();
+            self.reader.request_checkpoint();
         }
     }
 }
 
-/// Logs when a compaction is physically complete.
+/// Logs when a compaction is physically complete, and after a start the last one that is.
 async fn log_compactions(reader: Reader, stop: CancellationToken) {
     let mut durable = reader.durable();
-    let mut told = durable.borrow().compacted;
+    durable.mark_changed();
+    let mut told = Revision(0);
     while let Some(Ok(())) = stop.run_until_cancelled(durable.changed()).await {
         let now = durable.borrow().compacted;
         let previous = std::mem::replace(&mut told, now);
@@ -652,7 +661,7 @@ async fn log_compactions(reader: Reader, stop: CancellationToken) {
 /// Compacts by itself, by the configured rule, while this member leads.
 async fn compact(mut compactor: Compactor, member: Arc<Member>, stop: CancellationToken) {
     let Some(every) = compactor.every() else { return };
-    let zero = tokio::time::Instant::now();
+    let zero = Instant::now();
     loop {
         tokio::select! {
             () = tokio::time::sleep(every) => {}

@@ -203,8 +203,14 @@ def report(what: str, figure: str) -> None:
 
 
 def pod_spec(version: int) -> dict[str, Any]:
+    """A pod that is stored with about 10 kB once it runs, as is that of a typical Helm chart."""
     resources = {"requests": {"cpu": "100m", "memory": "128Mi"}}
-    return {"containers": [{"name": "app", "image": f"app:v{version}", "resources": resources}]}
+    env = [
+        {"name": f"BACKEND_{nth}_HOST", "value": f"backend-{nth}.shop.svc.cluster.local"}
+        for nth in range(44)
+    ]
+    container = {"name": "app", "image": f"app:v{version}", "resources": resources, "env": env}
+    return {"containers": [container]}
 
 
 def isolate() -> None:

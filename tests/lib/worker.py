@@ -121,7 +121,7 @@ class Ours(Worker):
 
 
 class Upstream(Worker):
-    """Joins by the steps of "Kubernetes' kubelet" in orchestrator/docs/runtimes.md."""
+    """Joins by the steps of "Kubernetes' kubelet" in orchestrator/docs/reference/runtimes.md."""
 
     def __init__(self, master: Path, undo: contextlib.ExitStack, kubelet: Path) -> None:
         super().__init__(master, undo)

@@ -5,7 +5,7 @@ A script runs under `bash -euo pipefail` at the top of the repository, with thes
     BIN      the folder of the packaged binaries
     WORK     a folder that all steps share
     OUT      a path that is this attempt's own
-    OLD, BITNAMI   the values of --old and --bitnami, or nothing
+    OLD, CHARTS    the values of --old and --charts, or nothing
 """
 
 import re
@@ -51,7 +51,9 @@ def known_failures_of_etcd() -> list[str]:
 ORCHESTRATOR = '--orchestrator "$BIN/orchestrator"'
 CONFORMANCE = f'tests/suites/conformance {ORCHESTRATOR} --out "$OUT" --limit 600 --serial-jobs 3'
 CONFORMANCE_JUDGE = partial(verdicts.kubernetes, least=461, known=[READ_ONLY_ROOT])
-CHARTS = f'PATH=$TESTS_TOOLS:$PATH tests/suites/charts {ORCHESTRATOR} --out "$OUT" --helm helm-4'
+ADDONS = (
+    f'PATH=$TESTS_TOOLS:$PATH tests/suites/addons/run {ORCHESTRATOR} --out "$OUT" --helm helm-4'
+)
 EXAMPLES = "python3 -B tests/release/check_examples.py"
 CARGO_INSTALL = 'cargo install --locked --git "file://$PWD"'
 # `jepsen` starts the binaries in its own folder. The test target gives it the features of
@@ -119,17 +121,11 @@ FURTHER_STEPS = (
         report="peer-suites/results.txt.first",
     ),
     Step(
-        "charts",
-        "cert-manager, ingress-nginx, metrics-server, the Prometheus operator and Argo CD",
-        f"{CHARTS} cert-manager ingress-nginx metrics-server prometheus-operator argo-cd",
+        "addons",
+        "real add-ons through their jobs, each on two machines",
+        f'{ADDONS} --charts "$CHARTS"',
         verdicts.applications,
-    ),
-    Step(
-        "charts-bitnami",
-        "Bitnami's charts of PostgreSQL, Redis and nginx",
-        f'{CHARTS} --bitnami "$BITNAMI" postgresql redis nginx',
-        verdicts.applications,
-        needs_option="bitnami",
+        needs_option="charts",
     ),
     Step(
         "jepsen-store",

@@ -148,7 +148,7 @@ def etcd(code: int, log: str, *, least: int, known: Sequence[str]) -> Verdict:
 
 
 def applications(code: int, log: str) -> Verdict:
-    """Judges the charts and the examples."""
+    """Judges the add-ons and the examples."""
     if not (counts := last_counts(r"^passed (\d+) of (\d+)", log)):
         return broken_off(code, log)
     passed, total = counts

@@ -60,7 +60,7 @@ BESIDE_ETCD = Chart(
     ),
 )
 BESIDE_KUBERNETES = Chart(
-    "orchestrator/docs/beside-kubernetes.svg",
+    "orchestrator/docs/evidence/beside-kubernetes.svg",
     "orchestrator",
     "Kubernetes",
     "Above: 500 simulated nodes, one round. Below: API server and store alone, medians of three.",

@@ -43,12 +43,12 @@ def cluster(name: str, minutes: int, page: str, words: str, **needs: str) -> Mea
     needs.setdefault("tools", "kubectl etcd-3.7")
     peer = ' --peer "$PEER"' if "peers" in needs else ""
     command = f"tests/bench/{words}{peer}"
-    return Measurement(name, minutes, f"orchestrator/docs/{page}", command, **needs)
+    return Measurement(name, minutes, f"orchestrator/docs/evidence/{page}", command, **needs)
 
 
 def proxy(name: str, minutes: int, heading: str, words: str) -> Measurement:
     command = f'python3 -B tests/suites/nginx/run --binaries "$BIN" {words}'
-    page = f"orchestrator/docs/nginx.md#{heading}"
+    page = f"orchestrator/docs/evidence/performance.md#{heading}"
     return Measurement(name, minutes, page, command, "kubectl nginx hpack")
 
 
@@ -56,36 +56,38 @@ THREE = "--members 3 --client go --keys 200000"
 OTHER_JOBS = (
     "--only 'put, 1 client' --only 'put, 64 clients, a' --only 'linearizable, 64 clients, all'"
 )
-ELECTION = "--members 3 --keys 1000"
-SHORT_TIMEOUTS = "--flag=--heartbeat-interval=50 --flag=--election-timeout=300"
+ELECTION = "--members 3 --keys 1000 --times 20"
+SCATTER = "scatter --seconds 30 --keys"
 SIZE = 'store-size "$BIN/store" "$BIN/load" --members 1'
 MOVE = 'move "$BIN/store" "$TESTS_TOOLS/etcd-3.7" "$TESTS_TOOLS/etcdutl-3.7"'
 ONE_WAY = f"{MOVE} --prepare 3 --one-way"
 MILLION = f"{ONE_WAY} --keys 1000000 --value-bytes 100"
+LARGE = "performance.md#a-large-database"
+BACKUP = "performance.md#the-continuous-backup"
+MOVING = "performance.md#moving-from-etcd"
 
 STORE = (
     load("puts", 3, "three-members", f"run put {THREE} --clients 64 --seconds 35"),
     load("puts-512", 3, "three-members", f"run put {THREE} --clients 512 --seconds 35"),
-    load("puts-short", 2, "three-members", f"run put {THREE} --clients 64 --seconds 10"),
     load("three-members", 3, "other-jobs", f"all {THREE} {OTHER_JOBS}"),
     load("failover", 6, "a-change-of-leader", f"run failover {ELECTION}"),
-    load("failover-short", 3, "a-change-of-leader", f"run failover {ELECTION} {SHORT_TIMEOUTS}"),
     load("transfer", 1, "a-change-of-leader", f"run transfer {ELECTION}"),
     load("one-member", 15, "one-member", "all --seconds 2"),
-    load("fill", 1, "memory", "run fill --against ours"),
-    load("fill-small-cache", 1, "memory", "run fill --against ours --flag=--cache-bytes=8388608"),
     load("large", 4, "a-large-database", "large --megabytes 1000"),
-    load("sustained", 2, "a-large-database", "run sustained --fresh --keys 400000"),
-    store("backup", 2, "backup.md", 'store-backup "$BIN/store" "$BIN/load" --seconds 4'),
-    store("move", 1, "moving.md", MOVE),
-    store("move-prepared", 1, "moving.md", f"{MOVE} --prepare 3"),
-    store("move-leased", 1, "moving.md", f"{MOVE} --prepare 3 --leased"),
-    store("move-100-leases", 1, "moving.md", f"{ONE_WAY} --keys 100000 --leased"),
-    store("move-30000-leases", 2, "moving.md", f"{ONE_WAY} --keys 100000 --leased 30000"),
-    store("move-1m", 4, "moving.md", f"{MILLION} --compact"),
-    store("move-1m-leased", 4, "moving.md", f"{MILLION} --leased"),
-    store("move-2-gb", 8, "moving.md", f"{ONE_WAY} --keys 500000 --value-bytes 4000"),
-    store("30-gb", 20, "performance.md#30-gb", f"{SIZE} --gigabytes 30 --value-size 4000"),
+    load("scatter", 4, "scattered-writes", f"{SCATTER} 2000000"),
+    load("scatter-small", 1, "scattered-writes", f"{SCATTER} 200000 --against ours"),
+    load("scatter-large", 2, "scattered-writes", f"{SCATTER} 10000000 --against ours"),
+    store("backup", 2, BACKUP, 'store-backup "$BIN/store" "$BIN/load" --seconds 4'),
+    store("move", 1, MOVING, MOVE),
+    store("move-prepared", 1, MOVING, f"{MOVE} --prepare 3"),
+    store("move-leased", 1, MOVING, f"{MOVE} --prepare 3 --leased"),
+    store("move-100-leases", 1, MOVING, f"{ONE_WAY} --keys 100000 --leased"),
+    store("move-30000-leases", 2, MOVING, f"{ONE_WAY} --keys 100000 --leased 30000"),
+    store("move-1m", 4, MOVING, f"{MILLION} --compact"),
+    store("move-1m-leased", 4, MOVING, f"{MILLION} --leased"),
+    store("move-2-gb", 8, MOVING, f"{ONE_WAY} --keys 500000 --value-bytes 4000"),
+    store("delete", 1, "performance.md#large-deletes", f"{SIZE} --gigabytes 0.67 --value-size 100"),
+    store("30-gb", 20, LARGE, f"{SIZE} --gigabytes 30 --value-size 4000"),
 )
 
 OURS = '"$BIN/orchestrator"'
@@ -99,6 +101,9 @@ SCHEDULER = "performance.md#scheduler-and-controllers"
 API = "performance.md#the-api-server"
 ENVTEST = "performance.md#test-clusters"
 SCALE = "performance.md#5000-nodes"
+PROXY = "performance.md#the-proxy"
+NETWORK = "performance.md#the-pod-network"
+OTHER = "performance.md#other-figures"
 STALLS = "unread download|no window|silent (backend|client)|WebSocket|gRPC unread"
 
 ORCHESTRATOR = (
@@ -116,16 +121,14 @@ ORCHESTRATOR = (
     Measurement(
         "api-rates",
         1,
-        f"orchestrator/docs/{API}",
+        f"orchestrator/docs/evidence/{API}",
         '"$BIN/load" api --only-ours --pods 2000 --config-maps 2000',
     ),
-    cluster(
-        "pod-life", 3, "performance.md#a-pods-life", f"api {OURS} --pod-life", tools=API_CLIENTS
-    ),
+    cluster("pod-life", 3, API, f"api {OURS} --pod-life", tools=API_CLIENTS),
     Measurement(
         "idle",
         1,
-        "orchestrator/docs/performance.md#an-idle-cluster",
+        "orchestrator/docs/evidence/performance.md#an-idle-cluster",
         '"$BIN/load" cluster',
         tools="kubectl",
     ),
@@ -139,40 +142,38 @@ ORCHESTRATOR = (
     ),
     cluster("envtest", 1, ENVTEST, f"envtest {OURS} --rounds 3", peers=API_SERVER),
     cluster("envtest-suite", 2, ENVTEST, f"envtest {OURS} --suite trust-manager", peers=API_SERVER),
-    cluster("gateway", 2, "gateway.md", f"gateway {OURS}"),
-    cluster(
-        "ingress", 2, "networking.md", f"ingress {OURS}", tools="kubectl nginx", packages="wrk"
-    ),
-    proxy("stalled-requests", 4, "memory-of-a-stalled-request", f"memory --kinds '{STALLS}'"),
+    cluster("gateway", 2, PROXY, f"gateway {OURS}"),
+    cluster("ingress", 2, PROXY, f"ingress {OURS}", tools="kubectl nginx", packages="wrk"),
+    proxy("stalled-requests", 4, "overload", f"memory --kinds '{STALLS}'"),
     proxy("overload", 8, "overload", "overload"),
     cluster(
         "pod-network",
         1,
-        "pod-network.md",
+        NETWORK,
         f"pod-network {FLAG} --rounds 3 --seconds 3",
         packages="iperf3",
     ),
     cluster(
         "wireguard",
         3,
-        "wireguard.md#throughput",
+        NETWORK,
         f"pod-network {FLAG} --wireguard --rounds 12 --seconds 3",
         packages="iperf3 wireguard-go wireguard-tools",
     ),
     cluster(
         "dual-stack",
         3,
-        "ipv6.md#figures",
+        "performance.md#a-node",
         f"node {OURS} --dual-stack --rounds 3 --pods 30 --settle 2",
     ),
-    cluster("machines", 2, "machines.md", f"machines {FLAG} --rounds 1"),
-    cluster("push", 1, "images.md", f"push {FLAG}"),
-    cluster("federation", 1, "federation-placement.md", f"{FEDERATION} latency"),
-    cluster("federation-scale", 6, "federation-placement.md", f"{FEDERATION} scale"),
+    cluster("machines", 2, "performance.md#machines", f"machines {FLAG} --rounds 1"),
+    cluster("push", 1, OTHER, f"push {FLAG}"),
+    cluster("federation", 1, OTHER, f"{FEDERATION} latency"),
+    cluster("federation-scale", 6, OTHER, f"{FEDERATION} scale"),
     Measurement(
         "dashboard",
         2,
-        "orchestrator/docs/dashboard.md#speed",
+        f"orchestrator/docs/evidence/{OTHER}",
         f"{OURS} up --rm -- env ORCHESTRATOR={OURS}"
         ' NODE_PATH="$TESTS_TOOLS/dashboard/node_modules" node tests/dashboard/benchmark.js',
         tools="kubectl dashboard",
@@ -182,7 +183,7 @@ ORCHESTRATOR = (
     Measurement(
         "log-search",
         3,
-        "orchestrator/docs/logs.md#speed",
+        f"orchestrator/docs/evidence/{OTHER}",
         "cargo build --locked --release --workspace --no-default-features --example search\n"
         '"$CARGO_TARGET_DIR/release/examples/search"',
         packages="ripgrep zstd",
@@ -190,7 +191,7 @@ ORCHESTRATOR = (
     Measurement(
         "volume-pauses",
         3,
-        "orchestrator/docs/backup-reference.md",
+        f"orchestrator/docs/evidence/{OTHER}",
         "(cargo test --quiet --locked --release -p volume-files measure_pauses"
         " -- --ignored --nocapture 2>&1)",
     ),

@@ -66,9 +66,9 @@ class Verdicts(unittest.TestCase):
         self.expect("mcs", 0, log.format(28, 0), PASSED, "28 of 28")
         self.expect("mcs", 0, log.format(27, 1), INCOMPLETE, "27 of 28")
 
-    def test_charts(self):
-        self.expect("charts", 0, "passed 5 of 5; transcripts", PASSED, "5 of 5")
-        self.expect("charts", 1, "FAILED argo-cd   why\npassed 4 of 5;", FAILED, "failed: argo-cd")
+    def test_addons(self):
+        self.expect("addons", 0, "passed 5 of 5; transcripts", PASSED, "5 of 5")
+        self.expect("addons", 1, "FAILED argo-cd   why\npassed 4 of 5;", FAILED, "failed: argo-cd")
 
     def test_jepsen(self):
         log = "90 calls (2 unanswered), 3 watches, 4 faults\n"

@@ -1,8 +1,9 @@
 """Chooses the suites of `--all` that a run of CI adds, and prints them as options of tests/run.
 
 The change is what HEAD has and $CI_BASE has not. Without that variable the base is the upstream
-branch, or, if HEAD is on it, the last commit that is a day older than HEAD. So the choice
-depends on the history alone, and is the same on every machine.
+branch, or, if HEAD is on it, the last commit that is a day older than HEAD.
+
+The argument is the number of seconds that the run has taken so far; without it, none.
 """
 
 import os
@@ -13,24 +14,33 @@ from collections.abc import Sequence
 from suites import ALL, Suite
 
 DAY_SECONDS = 24 * 60 * 60
-SUITES_MAX = 2
-# Of the chosen suites together, as suites.py lists them. A longer suite is never chosen: on two
-# slow cores the build and the default tests leave no more of the 90 minutes that a run may take.
-MINUTES_MAX = 2
+# What a whole run of CI aims at.
+RUN_MINUTES = 65
+# The bounds of the chosen suites' minutes together, as suites.py lists them. Even the slowest
+# machine runs short suites, and the fastest need not fill the hour.
+MINUTES_MIN = 2
+MINUTES_MAX = 10
 
 
 def concerned(suites: Sequence[Suite], changed: list[str]) -> list[Suite]:
-    """The suites with changed files: those that guard data first, then by the number of files."""
+    """The suites with changed files: those that guard data first, then by the number of files.
+
+    Of two with as many files the shorter comes first, so that a long one does not displace it.
+    """
     touched = [suite for suite in suites if concern(suite, changed)]
-    return sorted(touched, key=lambda suite: (not suite.guards_data, -concern(suite, changed)))
+    return sorted(touched, key=lambda it: (not it.guards_data, -concern(it, changed), it.minutes))
 
 
-def choose(candidates: list[Suite]) -> list[Suite]:
-    """The first installable candidates that fit both limits."""
+def spare_minutes(seconds_taken: int) -> float:
+    return min(max(RUN_MINUTES - seconds_taken / 60, MINUTES_MIN), MINUTES_MAX)
+
+
+def choose(candidates: list[Suite], spare: float) -> list[Suite]:
+    """The first installable candidates that fit. Beyond MINUTES_MIN they must guard data."""
     chosen: list[Suite] = []
     for suite in candidates:
         minutes = suite.minutes + sum(other.minutes for other in chosen)
-        if suite.is_installable and len(chosen) < SUITES_MAX and minutes <= MINUTES_MAX:
+        if suite.is_installable and minutes <= (spare if suite.guards_data else MINUTES_MIN):
             chosen.append(suite)
     return chosen
 
@@ -58,12 +68,12 @@ def main() -> None:
     base = base_commit()
     changed = (git("diff", "--name-only", base) if base else git("ls-files")).splitlines()
     candidates = concerned(ALL, changed)
-    chosen = choose(candidates)
+    chosen = choose(candidates, spare_minutes(int(sys.argv[1]) if sys.argv[1:] else 0))
 
     print(f"{len(changed)} files have changed since {base[:8] or 'the start'}", file=sys.stderr)
     if left := [suite.name for suite in candidates if suite not in chosen]:
         print("concerned too, but left to --all:", *left, file=sys.stderr)
-    print(*(f"--with={suite.name}" for suite in chosen))
+    print(*(f"--only={suite.name}" for suite in chosen))
 
 
 if __name__ == "__main__":

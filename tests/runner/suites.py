@@ -42,10 +42,23 @@ API = crates(
     "state/registry/",
     "components/apiserver/",
 )
-BACKUP = (*crates("state/backup-state/", "cluster/admin/src/backup/"), "store/src/backup/")
+BACKUP = (
+    *crates("state/backup-state/", "cluster/admin/src/backup/"),
+    "store/crates/tools/src/backup/",
+)
 VOLUMES = crates("addons/volume-copies/", "node/volume-files/")
-RAFT = ("store/src/raft/", "store/src/wal/", "store/src/cluster/", "store/src/engine/")
-MACHINE = ("store/src/machine/", "store/src/watch/", "store/src/rpc/", "store/src/command")
+RAFT = (
+    "store/crates/raft/",
+    "store/crates/engine/src/wal/",
+    "store/crates/engine/src/engine/",
+    "store/src/cluster/",
+)
+MACHINE = (
+    "store/crates/engine/src/command",
+    "store/crates/engine/src/machine/",
+    "store/crates/server/src/rpc/",
+    "store/crates/server/src/watch/",
+)
 RUNTIMEDIFF = 'python3 -B tests/suites/runtimediff/run --binaries "$BINARIES"'
 INSTALLERS = 'python3 -B tests/suites/installers/run --binaries "$BINARIES"'
 NGINX = 'python3 -B tests/suites/nginx/run --binaries "$BINARIES"'
@@ -54,7 +67,11 @@ UNITTEST = "python3 -B -m unittest discover --quiet --start-directory"
 SEEDED_BUGS = Suite(
     "seeded-bugs",
     "the simulation finds the bugs that are seeded in the store",
-    paths=("store/src/seeded_bugs.rs", "tests/store/simulation/", "tests/src/jepsen/check/"),
+    paths=(
+        "store/crates/raft/src/seeded_bugs.rs",
+        "tests/store/simulation/",
+        "tests/src/jepsen/check/",
+    ),
     minutes=4,
 )
 
@@ -65,8 +82,8 @@ ALL = (
         tools="python node rust-session",
         packages="protobuf-compiler libprotobuf-dev",
         paths=(
-            "store/src/rpc/",
-            "store/src/listen/",
+            "store/crates/server/src/rpc/",
+            "store/crates/server/src/listen/",
             "store/connection/",
             "proto/",
             "tests/clients/",
@@ -127,7 +144,7 @@ ALL = (
             "orchestrator/examples/kube-prometheus-stack.yaml",
             "orchestrator/examples/prometheus.yaml",
             "store/base/src/prometheus.rs",
-            "store/src/metrics/",
+            "store/crates/server/src/metrics/",
             "tests/cluster/observe/prometheus",
         ),
         minutes=1,
@@ -175,7 +192,12 @@ ALL = (
     Suite(
         "jepsen",
         "faults of five members, and of disks and clocks; the checkers of a cluster",
-        paths=(*RAFT, "store/src/rpc/lease", "tests/src/jepsen/", "tests/store/simulation/"),
+        paths=(
+            *RAFT,
+            "store/crates/server/src/rpc/lease",
+            "tests/src/jepsen/",
+            "tests/store/simulation/",
+        ),
         minutes=1,
         guards_data=True,
     ),
@@ -184,11 +206,31 @@ ALL = (
         "100 restores of the store's continuous backup; S3, leader changes, kills and a full disk",
         environment={"BACKUP_RESTORES": "100"},
         paths=(
-            *(f"store/src/{name}/" for name in ("backup", "offline", "engine", "machine")),
+            "store/crates/config/src/backup.rs",
+            "store/crates/etcd-files/",
+            "store/crates/tools/",
+            *(f"store/crates/engine/src/{name}/" for name in ("engine", "machine")),
             "store/bucket/",
             "tests/store/e2e/backup/",
         ),
         minutes=1.5,
+        guards_data=True,
+    ),
+    Suite(
+        "moves",
+        "clusters of etcd 3.4 to 3.7 with a past move to the store, despite an operator's mistakes",
+        commands=('python3 -B tests/suites/moves/run --binaries "$BINARIES"',),
+        needs="etcd 3.4 to 3.7",
+        tools="etcd-3.5 etcd-3.6",
+        paths=(
+            "store/crates/etcd-files/",
+            "store/crates/tools/src/offline/takeover",
+            "store/docs/moving.md",
+            "store/src/cluster/takeover.rs",
+            "store/src/node/",
+            "tests/suites/moves/",
+        ),
+        minutes=2,
         guards_data=True,
     ),
     Suite(
@@ -246,7 +288,10 @@ ALL = (
     Suite(
         "wireguard",
         "nodes behind NAT: a new address, restarts, a removed node, a closed port",
-        paths=(*crates("node/pod-network/src/mesh/"), "tests/cluster/machines/wireguard.rs"),
+        paths=(
+            *crates("node/pod-network/src/mesh/", "components/proxy/src/to_ingress.rs"),
+            "tests/cluster/machines/wireguard.rs",
+        ),
         minutes=3,
     ),
     Suite(
@@ -348,7 +393,11 @@ ALL = (
         ),
         needs="root, Debian's nginx, Go and 20,000 open files",
         tools="nginx hpack h2spec",
-        paths=(*crates("addons/ingress/"), "tests/suites/nginx/", "orchestrator/docs/nginx.md"),
+        paths=(
+            *crates("addons/ingress/", "state/reverse-proxy/"),
+            "tests/suites/nginx/",
+            "orchestrator/docs/reference/nginx.md",
+        ),
         minutes=3,
     ),
     Suite(
@@ -357,7 +406,7 @@ ALL = (
         commands=(f"{NGINX} overload",),
         needs="root, Debian's nginx and 20,000 open files",
         tools="nginx hpack",
-        paths=(*crates("addons/ingress/"), "tests/suites/nginx/"),
+        paths=(*crates("addons/ingress/", "state/reverse-proxy/"), "tests/suites/nginx/"),
         minutes=8,
     ),
     Suite(

@@ -7,7 +7,7 @@ import unittest
 from pathlib import Path
 
 import system
-from choose import MINUTES_MAX, choose, concerned
+from choose import MINUTES_MAX, MINUTES_MIN, choose, concerned, spare_minutes
 from main import check_binaries_in_place, marked_tests
 from nextest import CONFIG, suite_filters
 from options import PROGRAMS
@@ -16,15 +16,15 @@ from suites import ALL, DEFAULT, EMULATED, Suite
 TOP = Path(__file__).resolve().parents[2]
 SUITES = [
     *(Suite(name, "", paths=(f"{name}/",), minutes=1) for name in "abc"),
-    Suite("data", "", paths=("data/",), minutes=1, guards_data=True),
     Suite("full", "", paths=("full/",), minutes=MINUTES_MAX, guards_data=True),
+    Suite("data", "", paths=("data/",), minutes=1, guards_data=True),
     Suite("long", "", paths=("long/",), minutes=MINUTES_MAX + 1, guards_data=True),
     Suite("manual", "", paths=("manual/",), minutes=1, is_installable=False),
 ]
 
 
-def chosen(changed):
-    return [suite.name for suite in choose(concerned(SUITES, changed.split()))]
+def chosen(changed, spare=MINUTES_MAX):
+    return [suite.name for suite in choose(concerned(SUITES, changed.split()), spare)]
 
 
 class Choice(unittest.TestCase):
@@ -39,12 +39,18 @@ class Choice(unittest.TestCase):
 
     def test_the_listed_minutes_are_bounded(self):
         self.assertEqual(chosen("long/1 a/1"), ["a"])
+        self.assertEqual(chosen("full/1 data/1"), ["data"])
         self.assertEqual(chosen("full/1 a/1"), ["full"])
+
+    def test_a_slow_run_has_room_only_for_short_suites(self):
+        spare = [spare_minutes(minutes * 60) for minutes in (30, 60, 80)]
+        self.assertEqual(spare, [MINUTES_MAX, 5, MINUTES_MIN])
+        self.assertEqual(chosen("full/1 full/2 data/1 a/1", spare=5), ["data", "a"])
 
     def test_a_suite_that_cannot_be_installed_is_concerned_but_not_chosen(self) -> None:
         candidates = concerned(SUITES, ["manual/1"])
         self.assertEqual([suite.name for suite in candidates], ["manual"])
-        self.assertEqual(choose(candidates), [])
+        self.assertEqual(choose(candidates, MINUTES_MAX), [])
 
 
 class GivenBinaries(unittest.TestCase):
@@ -79,7 +85,7 @@ class Table(unittest.TestCase):
 
     def test_ci_never_chooses_envtest(self) -> None:
         [envtest] = [suite for suite in ALL if suite.name == "envtest"]
-        self.assertEqual(choose([envtest]), [])
+        self.assertEqual(choose([envtest], MINUTES_MAX), [])
 
     def test_every_path_has_files(self):
         files = subprocess.check_output(["git", "ls-files"], cwd=TOP, text=True).splitlines()

@@ -3,7 +3,7 @@
 //! ```sh
 //! cargo build --release --workspace --no-default-features --bins
 //! target/release/load all --rounds 3 --seconds 5      # the table of store/docs/performance.md
-//! target/release/load api                             # that of orchestrator/docs/performance.md
+//! target/release/load api                             # orchestrator/docs/evidence/performance.md
 //! target/release/load run put --endpoint http://127.0.0.1:2379 --clients 64 --connections 8
 //! ```
 
@@ -12,6 +12,7 @@
 mod api_load;
 
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -56,6 +57,8 @@ enum Command {
     Run(Box<Run>),
     /// A large database: a snapshot to a new member, compaction, defragmentation; an empty member
     Large(Large),
+    /// Sustained puts of random values at scattered keys, with compaction, for each size of database
+    Scatter(Scatter),
     /// Names of the jobs that `all` runs
     List,
     /// Puts at 1, 64 and 512 clients on empty stores: ours and etcd alternately
@@ -139,6 +142,30 @@ struct Large {
     /// Size of the database: 250 keys of 2 KiB for each, all written twice
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=3000))]
     megabytes: u64,
+    #[command(flatten)]
+    servers: Servers,
+    /// The `store` of an earlier release, which is compared too
+    #[arg(long, value_name = "STORE_BINARY")]
+    baseline: Option<PathBuf>,
+    /// A folder on the disk to use; a temporary one by default
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+#[derive(clap::Args)]
+struct Scatter {
+    /// Runs on each server; medians are printed
+    #[arg(long, default_value_t = 1)]
+    rounds: usize,
+    /// Length of the load; a compaction begins every 20 s
+    #[arg(long, default_value_t = 30)]
+    seconds: u64,
+    /// Keys of each database
+    #[arg(long, value_delimiter = ',', default_value = "200000,2000000,10000000")]
+    keys: Vec<NonZeroU64>,
+    /// Bytes of each value
+    #[arg(long, default_value_t = 256)]
+    value_size: usize,
     #[command(flatten)]
     servers: Servers,
     /// The `store` of an earlier release, which is compared too
@@ -274,6 +301,7 @@ fn main() -> ExitCode {
         }
         Command::Run(run) => return one(&run),
         Command::Large(args) => return done(large(args)),
+        Command::Scatter(args) => scatter(args),
         Command::List => load::list::all().iter().for_each(|job| println!("{}", job.name)),
         Command::Puts { rounds, seconds, keys } => {
             tests::measure::compare_puts(rounds, Duration::from_secs(seconds), keys);
@@ -359,6 +387,19 @@ fn large(args: Large) -> Result<(), &'static str> {
     println!("{}; medians of {rounds} alternating runs on {megabytes} MB.\n", machine());
     println!("{}\n{}", table.figures(), table.ratios());
     Ok(())
+}
+
+fn scatter(args: Scatter) {
+    let Scatter { rounds, seconds, keys, value_size, servers, baseline, dir } = args;
+    let (baseline, dir) = (baseline.as_deref(), &dir.unwrap_or_else(std::env::temp_dir));
+    let mut table = table::Table::default();
+    for keys in keys {
+        let setting = Setting { keys: keys.get(), value_size, time: Duration::from_secs(seconds) };
+        let contest = Contest { servers: &servers, baseline, rounds, setting, dir };
+        load::scatter::compare(contest, &mut table);
+    }
+    println!("{}; medians of {rounds} alternating runs of {seconds} s.\n", machine());
+    println!("{}\n{}", table.figures(), table.ratios());
 }
 
 /// The processor and the kernel, as far as the system tells.

@@ -3,14 +3,15 @@
 use crate::{code, ending_in, none, read, some, sources};
 
 const PRODUCT: [&str; 2] = ["orchestrator/crates/", "orchestrator/src/"];
-const EXEMPT: [&str; 5] = [
+const EXEMPT: [&str; 6] = [
     "orchestrator/crates/base/advice/",
     // Help, and our names for the commands of k3s. No flag has been read when they are printed.
     "orchestrator/src/cli/grammar.rs",
-    "orchestrator/src/cli/help.rs",
+    "orchestrator/src/cli/help/",
     "orchestrator/src/cli/k3s.rs",
-    // A test.
+    // Tests.
     "orchestrator/src/cli/named_commands.rs",
+    "orchestrator/src/cli/released_words.rs",
 ];
 
 /// How a command begins in a message.

@@ -58,6 +58,11 @@ fn needed_by<'a>(crates: &'a Crates, name: &str) -> BTreeSet<&'a str> {
     needed
 }
 
+/// For a dependency that is no crate of the orchestrator, as `store-client` is.
+fn is_of_store(dependency: &str) -> bool {
+    dependency == "store" || dependency.starts_with("store-")
+}
+
 fn may_use(folder: &str, other: &str) -> bool {
     let row = |folder| {
         let row = FOLDERS.iter().position(|row| row.contains(&folder));
@@ -76,7 +81,7 @@ fn arrows_between_crates_point_one_way() {
         for dependency in dependencies {
             let is_allowed = match crates.get(dependency) {
                 Some(other) => may_use(folder, &other.folder),
-                None => dependency != "store" || name == "admin",
+                None => !is_of_store(dependency) || (name == "admin" && dependency == "store"),
             };
             if !is_allowed {
                 offences.push(format!("{folder}/{name} depends on {dependency}"));

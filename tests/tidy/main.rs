@@ -4,9 +4,13 @@ mod advice;
 mod exports;
 mod folders;
 mod one_of_each;
+mod reverse_proxy;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+
+/// The sources of the store, without the crates that it shares with the orchestrator.
+const STORE: &[&str] = &["store/src/", "store/crates/"];
 
 /// Every tracked file of the repository, relative to its top.
 fn files() -> Vec<PathBuf> {
@@ -152,9 +156,9 @@ fn a_rule_about_files_that_are_gone_fails() {
 }
 
 #[test]
-#[should_panic(expected = "store/src/tasks.rs:")]
+#[should_panic(expected = "store/crates/server/src/tasks.rs:")]
 fn a_forbidden_word_is_found() {
-    forbid(&[".spawn("], &["store/src/tasks.rs"], &[]);
+    forbid(&[".spawn("], &["store/crates/server/src/tasks.rs"], &[]);
 }
 
 /// Whether a module calls itself pure: its opening comment has the word "Pure", or it is a `plan`.
@@ -184,8 +188,12 @@ fn a_pure_module_is_found_by_its_opening_comment_or_its_name() {
     let is_marked = |path, text| is_marked_pure(Path::new(path), text);
     assert!(is_marked("a.rs", "//! Decides.\n//! *Pure.*\n") && is_marked("a/plan.rs", "//! A.\n"));
     assert!(!is_marked("a.rs", "//! Runs the pure `plan`.\n\n/// Pure.\nfn f() {}\n"));
-    let found = pure_modules("store/src/");
-    for prefix in ["store/src/machine/", "store/src/command.rs", "store/src/command/"] {
+    let found = pure_modules("store/crates/");
+    for prefix in [
+        "store/crates/engine/src/machine/",
+        "store/crates/engine/src/command.rs",
+        "store/crates/engine/src/command/",
+    ] {
         assert!(found.iter().any(|found| found == prefix), "{prefix} is not in {found:?}");
     }
 }
@@ -208,9 +216,9 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
         "tonic::",
         "Uuid::new",
     ];
-    let [store, base, orchestrator] =
-        ["store/src/", "store/base/", "orchestrator/"].map(pure_modules);
-    let store = Vec::from_iter(store.iter().map(String::as_str));
+    let [node, crates, base, orchestrator] =
+        ["store/src/", "store/crates/", "store/base/", "orchestrator/"].map(pure_modules);
+    let store: Vec<&str> = node.iter().chain(&crates).map(String::as_str).collect();
     let orchestrator = Vec::from_iter(orchestrator.iter().chain(&base).map(String::as_str));
     forbid(WORLD, &[&store[..], &orchestrator].concat(), &[]);
     // A result that every replica must compute alike may not depend on the order of a hash map.
@@ -228,51 +236,67 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
 #[test]
 fn the_store_takes_time_and_chance_from_one_place() {
     // A test can stop and move tokio's clock, and not the standard library's. Log lines are for people.
-    let (store, logging) = (&["store/src/"], &["store/src/logging/"]);
-    forbid(&["std::time::Instant", "SystemTime"], store, logging);
-    let imports_instant = sources(store, logging).into_iter().filter(|(_, text)| {
+    let exempt = &["store/src/logging/", "store/crates/engine/examples/"];
+    forbid(&["std::time::Instant", "SystemTime"], STORE, exempt);
+    let imports_instant = sources(STORE, exempt).into_iter().filter(|(_, text)| {
         let code: String = code(text).map(|(_, line)| line).collect();
         let mut imports = code.split(';').filter_map(|item| item.split_once("use std::"));
         imports.any(|(_, names)| names.contains("Instant"))
     });
     none("use tokio's Instant", imports_instant.map(|(p, _)| p.display().to_string()).collect());
-    forbid(&["rand::"], store, &["store/src/random.rs"]);
+    forbid(&["rand::"], STORE, &["store/crates/engine/src/random.rs"]);
     // The jitter of `base` does not come from there.
-    forbid(&["backoff::jitter", ".next_delay()", "backoff.wait()"], store, &[]);
+    forbid(&["backoff::jitter", ".next_delay()", "backoff.wait()"], STORE, &[]);
 }
 
-/// The store's modules, from the top down.
-const STORE_LAYERS: [&str; 15] = [
-    "main allocator manual notify node",
-    "offline",
-    "listen pings metered",
-    "cluster",
-    "rpc http metrics",
-    "auth tls socket ids compactor backup",
-    "logging slow changes",
-    "config",
-    "image",
-    "raft",
-    "engine",
-    "wal",
-    "machine watch lessor",
-    "command fault",
-    "limits remedy tasks random histogram varint seeded_bugs",
+/// The modules of the store's crates that have layers, from the top down. The compiler keeps the
+/// order of the crates.
+const STORE_LAYERS: [(&str, &[&str]); 4] = [
+    (
+        "store/src/",
+        &["main allocator manual notify released", "node", "cluster", "changes compactor logging"],
+    ),
+    ("store/crates/tools/src/", &["offline", "backup", "alarms"]),
+    (
+        "store/crates/server/src/",
+        &[
+            "listen pings metered",
+            "rpc http metrics released",
+            "auth tls socket ids slow",
+            "watch lessor tasks",
+        ],
+    ),
+    (
+        "store/crates/engine/src/",
+        &[
+            "engine",
+            "wal",
+            "machine",
+            "command fault",
+            "limits logging remedy random histogram varint",
+        ],
+    ),
 ];
 
 #[test]
 fn modules_of_the_store_use_only_lower_layers() {
-    let layer =
-        |module: &str| STORE_LAYERS.iter().position(|layer| layer.split(' ').any(|m| m == module));
-    let (mut offences, mut arrows) = (Vec::new(), Vec::new());
-    for (path, text) in sources(&["store/src/"], &["store/src/lib.rs", "store/src/released/"]) {
-        let module = path.iter().nth(2).expect("below src").to_string_lossy().replace(".rs", "");
-        let own = layer(&module).unwrap_or_else(|| panic!("{module} is missing from STORE_LAYERS"));
-        let lines = code(&text).map(|(_, line)| line.split("//").next().unwrap_or(line));
-        for used in lines.collect::<String>().split("crate::").skip(1).flat_map(first_segments) {
-            arrows.extend(layer(used));
-            if layer(used).is_some_and(|other| other < own) {
-                offences.push(format!("{} uses {used}", path.display()));
+    let mut offences = Vec::new();
+    let mut arrows = Vec::new();
+    for (root, layers) in STORE_LAYERS {
+        let layer =
+            |module: &str| layers.iter().position(|row| row.split(' ').any(|m| m == module));
+        for (path, text) in sources(&[root], &[&format!("{root}lib.rs")]) {
+            let module = path.strip_prefix(root).expect("it is below").iter().next();
+            let module = module.expect("a file has a name").to_string_lossy().replace(".rs", "");
+            let own = layer(&module).unwrap_or_else(|| panic!("STORE_LAYERS lacks {module}"));
+
+            let lines = code(&text).map(|(_, line)| line.split("//").next().unwrap_or(line));
+            for used in lines.collect::<String>().split("crate::").skip(1).flat_map(first_segments)
+            {
+                arrows.extend(layer(used));
+                if layer(used).is_some_and(|other| other < own) {
+                    offences.push(format!("{} uses {used}", path.display()));
+                }
             }
         }
     }
@@ -311,26 +335,33 @@ const STATUS_CONSTRUCTORS: &str = "new with_details with_metadata ok cancelled u
 
 #[test]
 fn words_of_the_wire_stay_at_the_edge() {
-    forbid(&["\"etcdserver: "], &["store/src/"], &["store/src/rpc/status.rs"]);
-    let (store, rpc) = (&["store/src/"], "store/src/rpc/");
+    forbid(&["\"etcdserver: "], STORE, &["store/crates/server/src/rpc/status.rs"]);
+    let rpc = "store/crates/server/src/rpc/";
     let constructors = STATUS_CONSTRUCTORS.split(' ').map(|name| format!("Status::{name}("));
     let constructors = Vec::from_iter(constructors);
     let constructors = Vec::from_iter(constructors.iter().map(String::as_str));
-    forbid(&constructors, store, &["store/src/rpc/status.rs"]);
-    forbid(&[" proto::", "(proto::", "<proto::"], store, &[rpc]);
+    forbid(&constructors, STORE, &["store/crates/server/src/rpc/status.rs"]);
+    forbid(&[" proto::", "(proto::", "<proto::"], STORE, &[rpc]);
     forbid(
         &["prost"],
-        store,
+        STORE,
         &[
             rpc,
-            "store/src/image/wire.rs",
-            "store/src/engine/spill_state.rs",
-            "store/src/engine/transfer/",
+            "store/crates/etcd-files/src/wire.rs",
+            "store/crates/engine/src/engine/checkpoint_state.rs",
+            "store/crates/engine/src/engine/writer.rs",
+            "store/crates/engine/src/engine/index/mod.rs",
+            "store/crates/engine/src/engine/history/file.rs",
+            "store/crates/engine/src/engine/transfer/",
         ],
     );
-    forbid(&["redb"], store, &["store/src/engine/", "store/src/fault.rs"]);
+    forbid(
+        &["redb"],
+        STORE,
+        &["store/crates/engine/src/engine/", "store/crates/engine/src/fault.rs"],
+    );
     // The log's filter names openraft to quieten it.
-    forbid(&["openraft"], &["store/src/"], &["store/src/raft/", "store/src/logging/"]);
+    forbid(&["openraft"], STORE, &["store/crates/raft/src/", "store/src/logging/"]);
     let keys = [
         "orchestrator/crates/state/registry/src/key.rs",
         // It has a JSON pointer into containerd's configuration that looks like a key.
@@ -339,10 +370,38 @@ fn words_of_the_wire_stay_at_the_edge() {
     forbid(&["\"/registry/", "\"/orchestrator/index"], &["orchestrator/"], &keys);
 }
 
+/// What differs between kinds is a method of their strategy, or a plugin of admission.
+#[test]
+fn the_generic_write_names_no_kind() {
+    let modules = "allocate commit convert create delete leases normalize ownership write written";
+    let path = |module| format!("orchestrator/crates/state/registry/src/{module}.rs");
+    let paths: Vec<String> = modules.split(' ').map(path).collect();
+    let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
+    let words = [
+        "kinds::",
+        "kinds as ",
+        ".kind == \"",
+        ".kind != \"",
+        ".group ==",
+        ".group !=",
+        ".plural ==",
+        ".plural !=",
+    ];
+
+    let mut offences = Vec::new();
+    for (path, text) in sources(&paths, &[]) {
+        // This module has what all custom resources share.
+        let text = text.replace("kinds::custom::", "");
+        offences.extend(uses(&path, &text, &words));
+    }
+    none("ask the kind's strategy", offences);
+}
+
 #[test]
 fn nothing_is_unbounded_or_detached() {
     let products = &[
         "store/src/",
+        "store/crates/",
         "store/base/",
         "store/connection/",
         "orchestrator/src/",
@@ -350,17 +409,24 @@ fn nothing_is_unbounded_or_detached() {
     ];
     forbid(&["unbounded_channel", "mpsc::unbounded"], products, &[]);
     // The Raft thread has a runtime of its own, which ends these tasks.
-    let owners = &["store/src/tasks.rs", "store/src/raft/run.rs", "store/src/raft/forward.rs"];
+    let owners = &[
+        "store/crates/server/src/tasks.rs",
+        "store/crates/raft/src/run.rs",
+        "store/crates/raft/src/forward.rs",
+    ];
     forbid(&["tokio::spawn(", "task::spawn(", "spawn_local("], products, owners);
-    forbid(&["JoinSet", "tracker.spawn("], &["store/src/"], owners);
+    forbid(&["JoinSet", "tracker.spawn("], STORE, owners);
 }
 
 #[test]
 fn only_the_engine_waits_for_the_state_machine() {
     // `Member::attached_keys` waits on a blocking thread.
     let waiting = [".with_leases(", "reader.copy_lease(", "reader.lease(", "reader().lease("];
-    forbid(&waiting, &["store/src/"], &["store/src/rpc/lease.rs"]);
-    assert!(read(Path::new("store/src/listen.rs")).contains("forbid_waiting_for_apply();"));
+    forbid(&waiting, STORE, &["store/crates/server/src/rpc/lease.rs"]);
+    assert!(
+        read(Path::new("store/crates/server/src/listen.rs"))
+            .contains("forbid_waiting_for_apply();")
+    );
 }
 
 #[test]
@@ -404,9 +470,10 @@ fn only_named_files_run_programs() {
     );
 }
 
-/// `tracing`'s own macros would log as `CRATE::MODULE`, which `--log-level orchestrator=…` misses.
+/// `tracing`'s own macros would log as `CRATE::MODULE`, which `--log-level orchestrator=…` and
+/// `store::raft=…` miss.
 #[test]
-fn log_targets_start_with_orchestrator() {
+fn log_targets_start_with_the_programs_name() {
     let macros =
         ["error", "warn", "info", "debug", "trace"].map(|level| format!("tracing::{level}!"));
     let words = Vec::from_iter(macros.iter().map(String::as_str).chain(["use tracing::"]));
@@ -415,8 +482,9 @@ fn log_targets_start_with_orchestrator() {
         "orchestrator/crates/base/logging/",
         "store/base/src/accept.rs",
         "store/base/src/repeats/",
+        "store/crates/engine/src/logging.rs",
     ];
-    forbid(&words, &["orchestrator/crates/", "store/base/"], &except);
+    forbid(&words, &["orchestrator/crates/", "store/base/", "store/crates/"], &except);
 }
 
 #[test]
@@ -484,7 +552,9 @@ fn only_tests_ask_for_seeded_bugs() {
         if path == Path::new("tests/Cargo.toml") {
             product.lines().any(|line| line.starts_with("store"))
         } else {
-            text.contains("seeded-bugs\"")
+            // `store` only passes its feature of that name on.
+            text.lines()
+                .any(|line| line.contains("seeded-bugs\"") && !line.starts_with("seeded-bugs ="))
         }
     });
     none(
@@ -514,8 +584,8 @@ fn links_in_the_documents_lead_somewhere() {
 
 #[test]
 fn the_manual_needs_no_kubectl() {
-    // They name kubectl's counterpart of an action.
-    let about_kubectl = ["cli.md", "dashboard.md"];
+    // They name kubectl's counterpart of an action, or use it where `orchestrator` does not run.
+    let about_kubectl = ["cli.md", "dashboard.md", "remote-kubectl.md"];
     let is_manual = |(path, _): &(PathBuf, String)| {
         path.starts_with("orchestrator/docs")
             && !about_kubectl.iter().any(|page| path.ends_with(page))

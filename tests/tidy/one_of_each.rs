@@ -6,10 +6,11 @@
 
 use crate::{forbid, none, sources, uses};
 
-const PRODUCTS: [&str; 6] = [
+const PRODUCTS: [&str; 7] = [
     "orchestrator/crates/",
     "orchestrator/src/cli/",
     "store/src/",
+    "store/crates/",
     "store/base/",
     "store/bucket/",
     "store/connection/",
@@ -29,7 +30,18 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
         "base::accept",
         &[".accept().await", ".accept() =>"],
         // The store hands its own kind of listener to the loop.
-        &["store/base/src/accept.rs", "store/src/socket.rs"],
+        &["store/base/src/accept.rs", "store/crates/server/src/socket.rs"],
+    ),
+    (
+        "streams::http1",
+        &["conn::http1", "conn::auto", "conn::{"],
+        // The hot paths have their own, and the store uses no crate of the orchestrator.
+        &[
+            "base/streams/src/http1.rs",
+            "components/apiserver/src/listen.rs",
+            "state/reverse-proxy/",
+            "store/",
+        ],
     ),
     ("metrics or base::prometheus", &["# HELP", "# TYPE"], &["store/base/src/prometheus.rs"]),
     ("linux::mountinfo", &["/mountinfo"], &["node/linux/src/mountinfo.rs"]),
@@ -43,33 +55,33 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
         &["PoisonError", ".lock().expect("],
         // Each says at its head why it needs the locks of std.
         &[
-            "store/src/engine/shared.rs",
-            "store/src/engine/write_buffer.rs",
-            "store/src/rpc/lease.rs",
-            "store/src/rpc/watching.rs",
-            "store/src/wal/log.rs",
-            "store/src/wal/memory.rs",
-            "store/src/wal/volatile.rs",
-            "store/src/wal/writer.rs",
+            "store/crates/engine/src/engine/shared.rs",
+            "store/crates/server/src/rpc/lease.rs",
+            "store/crates/server/src/rpc/watching.rs",
+            "store/crates/engine/src/wal/log.rs",
+            "store/crates/engine/src/wal/memory.rs",
+            "store/crates/engine/src/wal/volatile.rs",
+            "store/crates/engine/src/wal/writer.rs",
         ],
     ),
     (
         "component-client or user-client",
-        &["reqwest::", "kube::Client", "http1::handshake", "http2::handshake"],
+        &["reqwest::", "kube::Client", "http1::connect", "http1::handshake", "http2::handshake"],
         // The others speak other protocols, or with other servers than the API server.
         &[
             "clients/component-client/",
             "clients/user-client/",
             "addons/ingress/src/acme/transport.rs",
-            "addons/ingress/src/upstream.rs",
             "addons/volume-copies/src/client.rs",
             "base/streams/src/spdy/client.rs",
             "cli/ctl/src/files.rs",
             "components/apiserver/",
+            "components/kubelet/src/probes/http.rs",
             "node/images/src/registry/",
             "node/pod-logs/src/sink/",
+            "state/reverse-proxy/src/upstream/",
             "store/bucket/src/s3/connector.rs",
-            "store/src/rpc/peer/",
+            "store/crates/server/src/rpc/peer/",
         ],
     ),
     (
@@ -128,8 +140,9 @@ fn parsers_of_yaml_and_keys_redact_their_errors() {
         "orchestrator/crates/cli/ctl/src/create/data.rs",
         "orchestrator/crates/clients/user-client/src/yaml.rs",
         "orchestrator/crates/components/apiserver/src/body.rs",
-        "store/src/auth/keys.rs",
-        "store/src/tls/self_signed.rs",
+        "orchestrator/crates/state/reverse-proxy/src/tables/tls.rs",
+        "store/crates/server/src/auth/keys.rs",
+        "store/crates/server/src/tls/self_signed.rs",
     ];
 
     let mut files = sources(&["orchestrator/", "store/"], &exempt);

@@ -22,7 +22,7 @@ pub enum Image {
     /// Import an archive (docker save, OCI; compressed or not) or an OCI layout directory
     Import(ImageImport),
     /// List the images of this node
-    #[command(visible_alias = "list")]
+    #[command(alias = "list")]
     Ls(ImageLs),
     /// Remove an image by its name or id
     Rm(ImageRm),

@@ -24,10 +24,10 @@ const POLL: Duration = Duration::from_millis(10);
 /// The flags that make `up` run in the background.
 #[derive(Debug, clap::Args)]
 pub(super) struct Background {
-    /// Return when the cluster is ready, and leave it running until `down`
+    /// Run in the background: return when the cluster is ready, and leave it running until `down`
     #[arg(short, long)]
     pub(super) detach: bool,
-    /// Run COMMAND against a new cluster, remove the cluster, and exit with the command's code
+    /// Run COMMAND against a new cluster; then remove the cluster, and exit with the command's code
     #[arg(long, requires = "program", conflicts_with_all = ["detach", "kubeconfig"])]
     pub(super) rm: bool,
     /// For --rm: the program and its arguments

@@ -28,8 +28,8 @@ pub(super) fn with_name_flag(mut command: clap::Command) -> clap::Command {
     if flag(&command, "data-dir").is_some() && flag(&command, "name").is_none() {
         let name = Arg::new(NAME).long("name").value_name("NAME").action(clap::ArgAction::Set);
         command = command.arg(name.value_parser(named::parse).help(
-            "Name of a further cluster on this machine, with its own data directory, context, \
-             network and free ports",
+            "Name of a further cluster on this machine. It has its own data directory, context, \
+             network and free ports, and remembers its flags",
         ));
     }
     command.mut_subcommands(with_name_flag)

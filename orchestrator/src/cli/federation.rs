@@ -3,8 +3,8 @@
 
 use clap::Arg;
 
-use super::help::{WithSections as _, is_match};
 use flags::Up;
+use flags::lifetime::is_among;
 
 pub(super) const AFTER_HELP: &str = "\
 Getting started:
@@ -22,7 +22,7 @@ const HUB_FLAGS: &str = "data-dir kubeconfig log-level member-* join token token
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
     /// Start a hub: an API that holds what is to run in the members, and runs none of it
-    #[command(with_sections(), mut_args(for_hub))]
+    #[command(mut_args(for_hub))]
     Up(Box<Up>),
     #[command(flatten)]
     Client(Box<federation::commands::Command>),
@@ -47,7 +47,7 @@ fn for_hub(flag: Arg) -> Arg {
         "api-port" => flag.default_value(federation::hub::PORT.to_string()),
         "store-listen" => flag.default_value("https://127.0.0.1:7379"),
         "store-peer-port" => flag.default_value("7380"),
-        name if HUB_FLAGS.split(' ').any(|pattern| is_match(pattern, name)) => flag,
+        name if is_among(name, HUB_FLAGS) => flag,
         _ => flag.hide(true),
     }
 }

@@ -8,27 +8,16 @@ use admin::datastore::{maintenance, secrets_encrypt};
 use admin::{backup, members};
 
 use super::arguments::{Env, Shim};
-use super::help::{self, WithSections as _};
-
-const AFTER_HELP: &str = "\
-Getting started:
-  sudo orchestrator up               start a whole cluster in this terminal
-In a second terminal:
-  orchestrator apply -f orchestrator/examples/hello.yaml
-  orchestrator get pods -o wide      three replicas behind a Service
-  orchestrator dashboard             the same in a browser
-  sudo orchestrator status           whether the cluster is well, and if not why
-  eval \"$(sudo orchestrator env)\"    then etcdctl, as root, reads the cluster's store
-  sudo orchestrator down --purge     remove everything it made";
+use super::help;
 
 /// A Kubernetes-compatible cluster in one binary.
 #[derive(Debug, Parser)]
-#[command(name = "orchestrator", version, after_help = AFTER_HELP)]
+#[command(name = "orchestrator", version, after_help = help::GETTING_STARTED)]
 #[command(mut_subcommands(super::clusters::with_name_flag))]
 pub(super) struct Args {
     #[command(subcommand)]
     pub(super) command: Command,
-    /// YAML file whose keys are the flags of `up`, e.g. `api-port: 6444`; FILE.d/*.yaml are read
+    /// YAML file whose keys are the flags of `up`, e.g. `api-port: 6444`. FILE.d/*.yaml are read
     /// after it, and flags win over both [default: /etc/orchestrator/config.yaml, if it exists]
     #[arg(long, global = true, value_name = "FILE", env = "ORCHESTRATOR_CONFIG")]
     pub(super) config: Option<PathBuf>,
@@ -37,9 +26,9 @@ pub(super) struct Args {
 /// Every role of the binary.
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Start a whole cluster in this process: store, API server, scheduler, controllers, node
+    /// Start a whole cluster: store, API server, scheduler, controllers, node
     #[group(skip)]
-    #[command(with_sections(), after_help = help::AFTER_UP)]
+    #[command(after_help = help::AFTER_UP)]
     Up {
         #[command(flatten)]
         args: Box<flags::Up>,
@@ -48,18 +37,20 @@ pub(super) enum Command {
         #[command(flatten)]
         background: super::background::Background,
     },
-    /// Stop `up` if it runs, and its pods, then remove every mount, namespace, cgroup, table and bridge it made
+    /// Stop the cluster and its pods; remove every mount, namespace, cgroup, table and bridge it made
     Down(flags::Down),
     /// Say whether the cluster is well, and if not why; exits with 0 if well, 1 if not, 3 if not running
     Status(flags::Data),
+    /// Show the settings that are in force on this machine, and where each came from
+    Settings(super::settings::Show),
     /// List your clusters on this machine: the default one, and those of `up --name` and `up --rm`
     Clusters,
     #[command(flatten)]
     Ctl(Box<super::volume::Command>),
-    /// Open the cluster in a browser, with your own rights: what is wrong, objects, logs, terminals
+    /// Open the cluster in a browser, with your own rights; see what is wrong, objects, logs, terminals
     Dashboard(Box<dashboard::Args>),
     /// Say what this machine lacks for `up` with these flags, and the remedy; exits with 1 if it is fatal
-    #[command(with_sections())]
+    #[command(after_help = help::AFTER_CHECK)]
     Check(Box<flags::Up>),
     /// Print the variables that point kubectl and etcdctl at this cluster: eval "$(orchestrator env)"
     Env(Env),
@@ -72,7 +63,7 @@ pub(super) enum Command {
     #[command(subcommand)]
     Token(members::token::Command),
     /// Save, list and restore snapshots of the cluster: its store, keys and settings
-    #[command(subcommand)]
+    #[command(subcommand, after_help = help::AFTER_SNAPSHOT)]
     Snapshot(Box<backup::Command>),
     /// List the machines of the cluster, remove one, or let a master rejoin
     #[command(subcommand)]
@@ -82,7 +73,7 @@ pub(super) enum Command {
     /// Make room in a store at its quota: drop the history, shrink its file; run it on each master
     Defrag(maintenance::Target),
     /// Approve or deny signing requests; rotate the CAs, the administrator's credentials or the token key
-    #[command(subcommand)]
+    #[command(subcommand, after_help = help::AFTER_CERTIFICATE)]
     Certificate(super::certificate::Command),
     /// Encrypt Secrets in the store and rotate their keys, also while `up` runs
     #[command(subcommand)]
@@ -98,12 +89,14 @@ pub(super) enum Command {
     /// Print a folder for KUBEBUILDER_ASSETS, so that Go suites test against this program
     Envtest(up::envtest::Assets),
     /// Run the API server alone against a store
+    #[command(after_help = help::AFTER_COMPONENT)]
     Apiserver(Box<flags::Apiserver>),
     /// Run the scheduler alone against a store
     Scheduler(flags::Scheduler),
     /// Run the controllers alone against a store
     Controllers(flags::Controllers),
     /// Run the node agent alone against a store
+    #[command(after_help = help::AFTER_COMPONENT)]
     Kubelet(Box<flags::Kubelet>),
     /// Run the Service proxy alone against a store; this is not `kubectl proxy`
     Proxy(flags::Proxy),

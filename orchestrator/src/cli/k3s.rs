@@ -7,13 +7,15 @@ use std::ffi::OsString;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Command, CommandFactory as _};
 
+use flags::lifetime::is_among;
+
 use super::grammar::Args;
-use super::help::is_match;
+use super::kubernetes;
 use super::settings::flag;
 
 /// Names separated by blanks, and their hint. A name that ends in `*` is a prefix. The first
 /// matching row counts.
-type Table = [(&'static str, &'static str)];
+pub(super) type Table = [(&'static str, &'static str)];
 
 const COMMANDS: &Table = &[
     ("server start", "use `orchestrator up`"),
@@ -60,7 +62,7 @@ const FLAGS: &Table = &[
         "etcd-snapshot-reconcile-interval",
         "leave it out: `orchestrator snapshot ls` always reads the current list",
     ),
-    ("etcd-s3-config-secret", "use --etcd-s3-credentials-file"),
+    ("etcd-s3-config-secret", "use --backup-s3-credentials-file"),
     ("etcd-s3-proxy", "set the variable HTTPS_PROXY"),
     ("secrets-encryption-provider", "use --secrets-encryption, which has one cipher"),
     ("s server", "use --join"),
@@ -71,17 +73,19 @@ const FLAGS: &Table = &[
     ("embedded-registry", "nodes always share the layers that they have pulled"),
     ("with-node-id", "use --node-name"),
     ("disable-agent", "use --no-node"),
-    ("disable-cloud-controller servicelb-namespace", "see --no-cloud-controller"),
+    ("disable-cloud-controller", "use --disable cloud-controller"),
+    ("servicelb-namespace", "leave it out: load balancers need no pods"),
+    ("disable-kube-proxy", "use --disable kube-proxy"),
     ("disable-helm-controller helm-*", "there is no Helm controller; see --manifests-dir"),
     (
-        "disable-apiserver disable-scheduler disable-controller-manager disable-kube-proxy",
+        "disable-apiserver disable-scheduler disable-controller-manager",
         "it cannot be left out, but each component also runs alone, as `orchestrator apiserver` does",
     ),
-    ("disable-network-policy", "NetworkPolicies are always enforced"),
+    ("disable-network-policy", "use --disable network-policy"),
     ("flannel-ipv6-masq", "leave it out: the IPv6 addresses of pods are always masqueraded"),
     (
         "flannel-* no-flannel",
-        "see --pod-network vxlan|direct|wireguard, or --no-network for a CNI plugin",
+        "see --pod-network vxlan|direct|wireguard, or --disable network for a CNI plugin",
     ),
     (
         "egress-selector-mode",
@@ -102,19 +106,8 @@ const FLAGS: &Table = &[
     ("enable-pprof supervisor-metrics", "leave it out: there is no supervisor"),
 ];
 
-/// The values of `--disable`.
-const COMPONENTS: &Table = &[
-    ("traefik", "use --no-ingress"),
-    ("servicelb", "use --no-cloud-controller"),
-    ("local-storage", "local-storage is built in: make another StorageClass the default"),
-    ("coredns", "the DNS server is built in and always runs"),
-    ("metrics-server", "resource metrics are built in: an APIService replaces them"),
-    ("runtimes", "the only RuntimeClass is nvidia, and it cannot be left out"),
-];
-
 fn look_up(table: &Table, name: &str) -> Option<&'static str> {
-    let matches = |pattern| is_match(pattern, name);
-    table.iter().find(|(names, _)| names.split(' ').any(matches)).map(|(_, hint)| *hint)
+    table.iter().find(|(names, _)| is_among(name, names)).map(|(_, hint)| *hint)
 }
 
 /// The message for an unknown word of the command line, if k3s knows that word.
@@ -167,28 +160,22 @@ fn letter_hint(words: &[&str], letter: &str) -> Option<&'static str> {
     (is_up || (named_flag.is_some() && letter != "o")).then_some(hint)
 }
 
-/// The hint for a flag of k3s that was given these values.
+/// The hint for a flag of k3s or Kubernetes that was given these values.
 pub(super) fn flag_hint(up: &Command, name: &str, values: &[String]) -> Option<String> {
     let mut hints = Vec::new();
-    if name == "disable" {
-        let components = values.iter().flat_map(|value| value.split(','));
-        hints
-            .extend(components.filter_map(|name| look_up(COMPONENTS, name.trim())).map(From::from));
-        if hints.is_empty() {
-            hints.push("see --no-ingress and --no-cloud-controller".to_owned());
-        }
-    } else if name == "etcd-arg" || (name.starts_with("kube") && name.ends_with("-arg")) {
+    if name == "etcd-arg" || (name.starts_with("kube") && name.ends_with("-arg")) {
         // Where we have a component's flag, it has upstream's name.
         let inner =
             values.iter().filter_map(|value| value.trim_start_matches('-').split('=').next());
-        hints.extend(
-            inner.filter(|name| flag(up, name).is_some()).map(|name| format!("use --{name}")),
-        );
+        hints.extend(inner.filter_map(|name| match flag(up, name) {
+            Some(_) => Some(format!("use --{name}")),
+            None => look_up(kubernetes::FLAGS, name).map(str::to_owned),
+        }));
         if hints.is_empty() || hints.len() < values.len() {
             hints.push("the components take only the flags of `orchestrator up`".to_owned());
         }
     } else {
-        hints.push(look_up(FLAGS, name)?.to_owned());
+        hints.push(look_up(FLAGS, name).or_else(|| look_up(kubernetes::FLAGS, name))?.to_owned());
     }
     Some(hints.join("; "))
 }
@@ -202,7 +189,7 @@ mod tests {
         let mut grammar = Args::command();
         grammar.build();
         let mut absent = Vec::new();
-        for (_, hint) in COMMANDS.iter().chain(FLAGS).chain(COMPONENTS) {
+        for (_, hint) in COMMANDS.iter().chain(FLAGS).chain(kubernetes::FLAGS) {
             let mut command = grammar.find_subcommand("up");
             for quoted in hint.split('`').filter_map(|part| part.strip_prefix("orchestrator ")) {
                 command = quoted.split(' ').try_fold(&grammar, Command::find_subcommand);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, CommandFactory as _, ValueHint};
+use clap::{Arg, ArgMatches, CommandFactory as _};
 
 use local_cluster::Flags;
 
@@ -82,15 +82,7 @@ fn flags(matches: &ArgMatches) -> anyhow::Result<Flags> {
         matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable))
     };
     let flag = |arg: &Arg| {
-        let hint = arg.get_value_hint();
-        let is_path = matches!(hint, ValueHint::AnyPath | ValueHint::FilePath | ValueHint::DirPath);
-        let mut values = Vec::new();
-        for value in matches.get_raw(arg.get_id().as_str()).into_iter().flatten().map(Path::new) {
-            let is_file = is_path && value != Path::new("-");
-            let value = if is_file { host::absolute(value)? } else { value.to_owned() };
-            values.push(value.display().to_string());
-        }
-        Ok((arg.get_long().unwrap_or_default().to_owned(), values))
+        Ok((arg.get_long().unwrap_or_default().to_owned(), super::settings::values(arg, matches)?))
     };
     up.get_arguments().filter(is_given).map(flag).collect()
 }

@@ -119,7 +119,7 @@ fn page(command: &Command) -> (String, Vec<u8>) {
 
 /// The grammar without its hidden commands, which completion would offer.
 fn visible_grammar() -> Command {
-    let whole = super::grammar::Args::command();
+    let whole = super::help::arranged(super::grammar::Args::command());
     Command::new("orchestrator")
         .version(env!("CARGO_PKG_VERSION"))
         .about(whole.get_about().cloned().unwrap_or_default())

@@ -18,11 +18,14 @@ pub mod image;
 mod init;
 mod k3s;
 mod kubectl;
+mod kubernetes;
 mod local;
 mod manual;
 #[cfg(test)]
 mod named_commands;
 mod namespaces;
+#[cfg(test)]
+mod released_words;
 mod selection;
 mod service;
 mod settings;
@@ -34,6 +37,8 @@ pub use crate::released::cli::{args, logging, root};
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
+
+use clap::error::ErrorKind;
 
 use admin::datastore::{defrag, secrets_encrypt};
 use admin::status::{check, watchdog};
@@ -61,10 +66,7 @@ fn main_with_version(version: &str) -> ExitCode {
         return init::run().inspect_err(print_error).unwrap_or(ExitCode::FAILURE);
     }
     let mut words: Vec<OsString> = std::env::args_os().collect();
-    if words
-        .first()
-        .is_some_and(|program| std::path::Path::new(program).ends_with(pod_network::plugin::NAME))
-    {
+    if pod_network::plugin::is_called(&words) {
         return pod_network::plugin::main();
     }
     if let Some(code) = up::envtest::dispatch(&words) {
@@ -89,20 +91,23 @@ fn main_with_version(version: &str) -> ExitCode {
         let joined = namespaces::join(data_dir.as_ref(), rootless::Purpose::Command, &words);
         return watchdog::finish(&joined.and_then(|()| local::status(data_dir.as_ref())));
     }
-    if matches!(&words[..], [_, word] if word == "--help" || word == "-h" || word == "help") {
-        let _ = help::overview().print_help();
-        return ExitCode::SUCCESS;
-    }
     let (args, sources) = match settings::parse(&words, settings::DEFAULT_FILE.as_ref()) {
         Ok(parsed) => parsed,
         // Version and help are "errors" of the parser too.
-        Err(Failure::Usage(error)) if error.kind() == clap::error::ErrorKind::DisplayVersion => {
+        Err(Failure::Usage(error)) if error.kind() == ErrorKind::DisplayVersion => {
             let _ = print_version(version);
             return ExitCode::SUCCESS;
         }
         Err(Failure::Usage(error)) if !error.use_stderr() => {
-            let _ = error.print();
+            let _ = help::print(&words);
             return ExitCode::SUCCESS;
+        }
+        // `orchestrator` alone, or a group such as `orchestrator snapshot`, prints its `-h`.
+        Err(Failure::Usage(error))
+            if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand =>
+        {
+            let _ = help::print(&words);
+            return ExitCode::from(2);
         }
         Err(failure) => {
             let line = explain(failure, &words);
@@ -115,7 +120,8 @@ fn main_with_version(version: &str) -> ExitCode {
     let ended = route(args.command, &sources, &words, version);
     ::logging::flush();
     ended.unwrap_or_else(|error| {
-        let mut message = sources.annotate(format!("{error:#}"));
+        let running = sources.explain_running(&error);
+        let mut message = running.unwrap_or_else(|| sources.annotate(format!("{error:#}")));
         message.extend(remedy_for_denial(&error, sources.matches.subcommand_name()));
         print_error(&anyhow::Error::msg(message));
         ExitCode::FAILURE
@@ -130,6 +136,11 @@ fn route(
     version: &str,
 ) -> anyhow::Result<ExitCode> {
     clusters::apply_name(&mut command, &sources.matches)?;
+    if let Command::Up { args, .. } | Command::Federation(federation::Command::Up(args)) =
+        &mut command
+    {
+        args.given = sources.given.clone().map(Box::new);
+    }
     if let Command::Up { args, background, .. } = &command
         && !background.rm
     {
@@ -184,6 +195,7 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
         Command::Up { args, .. } => up::run(*args),
         Command::Down(args) => up::down::run(&args),
         Command::Status(args) => return watchdog::run(&args.data_dir),
+        Command::Settings(show) => show.run(),
         Command::Clusters => clusters::list(),
         Command::Ctl(command) => return command.run(),
         Command::Dashboard(dashboard) => dashboard.run(),
@@ -252,9 +264,12 @@ fn remedy_for_denial(error: &anyhow::Error, command: Option<&str>) -> Option<Str
 fn explain(failure: Failure, words: &[OsString]) -> String {
     match failure {
         Failure::Settings(message) => format!("{ERROR}{message}"),
-        Failure::Usage(error) => kubectl::explain(&error, words)
-            .or_else(|| k3s::explain(&error, words))
-            .map_or_else(|| one_line(&error.to_string()), |hint| format!("{ERROR}{hint}")),
+        Failure::Usage(mut error) => {
+            settings::secrets::hide_invalid_value(&mut error);
+            kubectl::explain(&error, words)
+                .or_else(|| k3s::explain(&error, words))
+                .map_or_else(|| one_line(&error.to_string()), |hint| format!("{ERROR}{hint}"))
+        }
     }
 }
 
@@ -263,7 +278,9 @@ fn explain(failure: Failure, words: &[OsString]) -> String {
 fn one_line(text: &str) -> String {
     let message = text.split("\n\nUsage:").next().unwrap_or(text);
     let message = message.split("\n\nFor more information").next().unwrap_or(message);
-    let words: Vec<&str> = message.split_whitespace().collect();
+    // The parser advises `--` before every unknown flag of a command that runs a program.
+    let lines = message.lines().filter(|line| !line.contains("as a value, use '-- --"));
+    let words: Vec<&str> = lines.flat_map(str::split_whitespace).collect();
     format!("{} (--help tells more)", words.join(" "))
 }
 
@@ -287,13 +304,23 @@ mod tests {
         for (words, says) in [
             (&["up", "--frob"][..], "error: unexpected argument '--frob' found"),
             (&["up", "--api-port", "x"], "invalid value 'x' for '--api-port <PORT>'"),
+            (
+                &["up", "--log-sink", "me:hunter2@es:9200"],
+                "value '<hidden>' for '--log-sink <URL>'",
+            ),
+            (&["up", "--log-sink-header", "hunter2"], "value '<hidden>' for '--log-sink-header"),
             (&["image", "rm"], "required arguments were not provided: <NAME>"),
             (&["down", "--purg"], "a similar argument exists: '--purge'"),
             (&["server"], "unknown command \"server\": use `orchestrator up`"),
             (&["up", "--https-listen-port=1"], "unknown flag --https-listen-port: use --api-port"),
-            (&["up", "--disable", "traefik"], "unknown flag --disable: use --no-ingress"),
-            (&["up", "--disable=servicelb,traefik"], "--no-cloud-controller; use --no-ingress"),
+            (&["up", "--disable-kube-proxy"], "use --disable kube-proxy"),
             (&["up", "--kube-apiserver-arg=oidc-client-id=a"], "use --oidc-client-id"),
+            (
+                &["up", "--authentication-config", "f"],
+                "configuration files of authentication are not built",
+            ),
+            (&["up", "--kubelet-arg=cpu-manager-policy=static"], "the managers of CPUs"),
+            (&["up", "--frob"], "'--frob' found (--help tells more)"),
             (&["explain", "pod"], "unknown command \"explain\": use `kubectl explain`"),
             (&["create", "service", "a"], "\"create service\": see `orchestrator create --help`"),
             (&["set", "resources", "a"], "and use kubectl for the commands that it lacks"),

@@ -15,7 +15,8 @@ use super::grammar::Args;
 
 /// What only the `store` binary prints: its command line, and features that `up` never turns on.
 const ONLY_STORE_BINARY: &str = "config/ offline/ logging/ main.rs manual.rs remedy.rs auth/jwt.rs \
-    cluster/discovery.rs cluster/managed.rs cluster/replace.rs http/access.rs node/managed.rs";
+    cluster/discovery.rs cluster/managed.rs cluster/replace.rs cluster/takeover.rs http/access.rs \
+    node/managed.rs";
 /// Files, with names in them that the program need not have.
 const EXCEPTIONS: &[(&str, &str)] = &[
     // Of sysctl, kubectl, docker, helm and firewall-cmd, which the text names.

@@ -55,7 +55,9 @@ pub(super) fn route(
     let Some(data_dir) = super::local::data_dir(matches) else { return Ok(()) };
     let purpose = match command {
         // The child of `status` joins, since only that may look at the disk.
-        Command::Status(_) | Command::Enter(_) | Command::Env(_) => return Ok(()),
+        Command::Status(_) | Command::Enter(_) | Command::Env(_) | Command::Settings(_) => {
+            return Ok(());
+        }
         Command::Up { local, .. }
             if local.is_requested() || local_cluster::is_cluster(data_dir) =>
         {

@@ -37,7 +37,10 @@ impl Subcommand for Command {
         ctl::Command::augment_subcommands(command).mut_subcommand(VOLUME, |volume| {
             let hidden = Vec::from_iter(client_flags().into_iter().map(|arg| arg.hide(true)));
             VolumeCommand::augment_subcommands(volume).mut_subcommands(|sub| {
-                if VolumeCommand::has_subcommand(sub.get_name()) { sub.args(&hidden) } else { sub }
+                if !VolumeCommand::has_subcommand(sub.get_name()) {
+                    return sub;
+                }
+                sub.args(&hidden).after_help(super::help::AFTER_VOLUME_BACKUPS)
             })
         })
     }

@@ -253,36 +253,7 @@ pub mod user {
     };
 }
 
-pub mod validate {
-    pub use ::api::validate::{Limits, create, invalid_value, required, update, version};
-
-    pub mod condition {}
-
-    pub mod error {
-        pub use ::api::validate::error::{
-            Causes, PROTOCOLS, Path, entries, integer, invalid_value, items, list, required,
-            strings, text,
-        };
-    }
-
-    pub mod ip {
-        pub use ::api::validate::ip::{Range, address, canonical, range, warning};
-    }
-
-    pub mod meta {
-        pub use ::api::validate::meta::{
-            annotations, check, expression, finalizer, labels, of_template, selector,
-        };
-    }
-
-    pub mod names {
-        pub use ::api::validate::names::{
-            LABEL_MAX, SUBDOMAIN_MAX, config_key, dns_1035_label, dns_label, dns_subdomain,
-            env_name, header_name, http_path, joined, label_value, path_segment, port_name,
-            qualified_name, search_domain, wildcard_subdomain,
-        };
-    }
-}
+pub mod validate;
 
 pub mod warnings {
     pub use ::api::warnings::Warnings;

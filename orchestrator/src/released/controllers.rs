@@ -32,6 +32,7 @@ impl From<Config> for ::controllers::Config {
             grace_periods: GracePeriods::default(),
             history_retention: std::time::Duration::ZERO,
             is_hub: false,
+            provisions_volumes: true,
         }
     }
 }

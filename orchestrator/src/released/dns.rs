@@ -51,6 +51,7 @@ impl Config {
             service_cidr: self.service_cidr.into(),
             service: self.service.into(),
             listen: self.listen.into(),
+            is_filtered: false,
             resolv_conf: options.resolv_conf,
             custom: options.custom,
         }

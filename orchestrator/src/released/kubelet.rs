@@ -163,16 +163,7 @@ pub mod pod {
     }
 }
 
-pub mod probes {
-    pub use crate::released::kubelet::renamed::{Answer, Purpose, Taken, ask};
-    pub use ::kubelet::probes::{
-        ProbeResult, ProbeType, Schedule, ScheduleUpdate, Target, Timing, of, run_probe, timing,
-    };
-
-    pub mod http {
-        pub use ::kubelet::probes::http::{Get, GetError, Response};
-    }
-}
+pub mod probes;
 
 pub mod shim {
     pub use ::shim::{

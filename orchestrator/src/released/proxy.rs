@@ -53,7 +53,11 @@ pub async fn run_with(
         dns_server: options.name_server.map(Into::into),
         is_master: options.is_master,
         wireguard_link: None,
+        has_wireguard: false,
         cluster_ports: ::proxy::ClusterPorts::default(),
+        has_plugin: false,
+        serves_services: true,
+        enforces_policies: true,
     };
     ::proxy::prepare(&config).await?;
     ::proxy::run(context.for_node(), config, stop).await

@@ -19,7 +19,12 @@ pub mod codec {
 }
 
 pub mod compact {
-    pub use ::registry::compact::{INTERVAL_DEFAULT, run};
+    use std::time::Duration;
+
+    pub use ::registry::compact::run;
+
+    /// How often history is compacted unless told otherwise.
+    pub const INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
 }
 
 pub mod custom {
@@ -43,9 +48,14 @@ pub mod key {
         ACTIVE_ENCRYPTION_KEY, API_SERVERS, COMPACT, FORMAT, LAST_POD_RANGE, MACHINES,
         MASTER_LEASES, MASTER_VERSIONS, NAMESPACES, REGISTRY, SETTINGS, STAMP, api_server, claim,
         custom_prefix, election, master_binding, master_version, node_binding, node_ports, object,
-        parse, parse_binding, parse_pod_by_node, pod_by_node, pod_range, pods_by_node,
-        pods_by_node_all, prefix, quota_usage, service_ips,
+        parse, parse_binding, parse_pod_by_node, pod_by_node, pods_by_node, pods_by_node_all,
+        prefix, quota_usage, service_ips,
     };
+
+    /// Key of the name that a pod range was last given to.
+    pub fn pod_range(range: ::api::Cidr) -> String {
+        ::registry::key::pod_range_owner(range.into())
+    }
 }
 
 pub mod protobuf {
@@ -65,7 +75,11 @@ pub mod protobuf {
 
 pub mod token {
     pub use ::registry::token::{
-        BoundObject, DEFAULT_SECONDS, ISSUER, Rejection, Request, common_audiences, is_of_account,
-        legacy,
+        BoundObject, DEFAULT_SECONDS, ISSUER, Rejection, Request, common_audiences, legacy,
     };
+
+    /// Whether a token's issuer is that of service accounts.
+    pub fn is_of_account(token: &::pki::jwt::Jwt<'_>) -> bool {
+        [ISSUER, ::registry::token::LEGACY_ISSUER].contains(&token.issuer())
+    }
 }

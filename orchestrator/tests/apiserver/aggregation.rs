@@ -109,7 +109,11 @@ static KEPT: Mutex<Vec<&str>> = Mutex::new(Vec::new());
 /// Serves notes, which can be deleted as a collection, and memos, which cannot.
 fn keep(head: &http::request::Parts, _: &Value) -> Value {
     let Some(path) = head.uri.path().strip_prefix("/apis/example.com/v1/namespaces/") else {
-        let resource = |name, verbs: &[&str]| json!({"name": name, "kind": name, "namespaced": true, "verbs": verbs});
+        let resource = |name, verbs: &[&str]| {
+            json!({
+                "name": name, "kind": name, "namespaced": true, "verbs": verbs,
+            })
+        };
         return json!({"kind": "APIResourceList", "groupVersion": "example.com/v1", "resources": [
             resource("notes", &["list", "delete", "deletecollection"]),
             resource("memos", &["list", "delete"]),

@@ -28,6 +28,7 @@ impl Api {
             grace_periods: controllers::GracePeriods::default(),
             history_retention: std::time::Duration::ZERO,
             is_hub: false,
+            provisions_volumes: true,
         };
         let context = Context::new(self.registry(), &tasks, &tasks);
         let (registry, stop) = (context.registry.clone(), tasks.token());

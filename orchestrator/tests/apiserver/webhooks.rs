@@ -59,13 +59,18 @@ fn answer(head: &http::request::Parts, review: &Value) -> Value {
 
 /// A configuration with one webhook for each path, with its operations, resources and more fields.
 fn configuration(kind: &str, hooks: &[[&str; 4]]) -> String {
-    let hooks = hooks.iter().map(|[path, operations, resources, more]| format!("
+    let hooks = hooks.iter().map(|[path, operations, resources, more]| {
+        format!(
+            "
 - name: {path}.example.com
   sideEffects: None
   admissionReviewVersions: [v1]
   clientConfig: {{caBundle: BUNDLE, url: 'https://127.0.0.1:PORT/{path}'}}
-  rules: [{{apiGroups: ['*'], apiVersions: [v1], operations: [{operations}], resources: [{resources}]}}]
-  {more}"));
+  rules:
+  - {{apiGroups: ['*'], apiVersions: [v1], operations: [{operations}], resources: [{resources}]}}
+  {more}"
+        )
+    });
     let head = "apiVersion: admissionregistration.k8s.io/v1\nmetadata: {name: hooks}";
     format!(
         "{head}\nkind: {kind}WebhookConfiguration\nwebhooks:{}",

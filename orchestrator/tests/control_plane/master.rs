@@ -120,6 +120,7 @@ impl Masters {
             grace_periods: GracePeriods { silent_node: NODE_GRACE, ..GracePeriods::default() },
             history_retention: Duration::from_hours(1),
             is_hub: false,
+            provisions_volumes: true,
         };
         tasks.spawn_typed("controllers", tasks, controllers::run(context, config));
     }

@@ -150,6 +150,7 @@ impl Cluster {
             grace_periods,
             history_retention: Duration::from_hours(1),
             is_hub: false,
+            provisions_volumes: true,
         };
         cluster.tasks.spawn("controllers", &root, controllers::run(context.clone(), config));
         cluster

@@ -6,7 +6,11 @@ use api::kinds::RESOURCE_QUOTA;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_used_amounts_follow_the_objects_and_the_spec() {
     let cluster = Cluster::start(0).await;
-    let object = |name: &str, spec: Value| json!({"metadata": {"name": name, "namespace": "default"}, "spec": spec});
+    let object = |name: &str, spec: Value| {
+        json!({
+            "metadata": {"name": name, "namespace": "default"}, "spec": spec,
+        })
+    };
     let key = |name: &str| Key::namespaced("default", name);
     for (name, cpu) in [("a", "1"), ("b", "1"), ("c", "4")] {
         let container =

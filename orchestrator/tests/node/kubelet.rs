@@ -121,6 +121,7 @@ impl Node {
             data_dir: self.dir.path().to_owned(),
             log_dir: self.dir.path().join("logs"),
             cgroup_root: self.cgroup_root.clone(),
+            claims_standard_paths: false,
             program: program().to_owned(),
             images: Sources::default(),
             network: network(),
@@ -304,6 +305,7 @@ fn network() -> NetworkConfig {
         resolv_conf: None,
         mesh: None,
         cni: None,
+        chain: None,
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use api::Status;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use registry::{Update, Updated};
 
 use super::*;
 
@@ -195,13 +196,21 @@ async fn a_daemon_set_that_spells_out_zero_values_is_stored_once() {
     let options = by("gitops", false);
     let mut set = deployment(&BTreeMap::from([("empty".to_owned(), String::new())]));
     set["spec"]["template"]["spec"]["hostPID"] = false.into();
-    let first = world.apply(&kinds::DAEMON_SET, &options, &set).await.expect("created");
+    let kind = &*kinds::DAEMON_SET;
+    let first = world.apply(kind, &options, &set).await.expect("created");
 
     for is_changed in [false, true] {
         set["spec"]["template"]["spec"]["hostPID"] = is_changed.into();
-        let applying = Box::pin(world.apply(&kinds::DAEMON_SET, &options, &set));
-        let (applied, is_rewritten) = registry::detect_rewrite(applying).await;
-        assert_eq!(applied.expect("applied") != first, is_changed);
+        let mut config = Object::new(kind, &key());
+        json_patch::merge(config.as_value_mut(), &set);
+        let update = Update::Apply(&config);
+        let applied = world
+            .registry
+            .write(&world.actor, kind, &key(), Subresource::Main, update, &options)
+            .await;
+
+        let Updated { object, is_rewritten } = applied.expect("applied");
+        assert_eq!(object != first, is_changed);
         assert_eq!(is_rewritten, is_changed);
     }
     world.end().await;

@@ -10,6 +10,7 @@
     reason = "generated from rustdoc's JSON of the releases"
 )]
 
+mod validate;
 mod views;
 
 /// The compiler makes this check.

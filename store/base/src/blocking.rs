@@ -8,6 +8,8 @@ use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 
 /// Runs `work` on the blocking pool. If it panics, so does the caller.
 pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    // Boxed, so that tokio's task is not compiled anew for each closure.
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     join_blocking(spawn_blocking(work)).await
 }
 
@@ -15,7 +17,7 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
 pub async fn try_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    // Boxed, so that tokio's task is not compiled anew for each closure.
+    // Boxed, as in `run_blocking`.
     let work: Box<dyn FnOnce() -> io::Result<T> + Send> = Box::new(work);
     spawn_blocking(work).await.map_err(io::Error::other)?
 }

@@ -4,21 +4,21 @@
 //! [`super::verdict`] says who is wrong. That member does not start, or the alarm CORRUPT is raised for it,
 //! which stops all writes.
 //!
-//! Checks fail closed. Data that cannot be read are corrupt, and a check that could not compare has not
-//! passed: it is repeated until it has.
+//! A check that could not compare has not passed: it is repeated until it has. A member with peers
+//! that cannot read its data gets no alarm, since it repairs itself.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::backoff::Backoff;
 use futures_util::future::join_all;
+use store_engine::command::{Alarm, AlarmKind, Command, MemberId, Revision, Sender};
+use store_engine::engine::Reader;
+use store_raft::{PeerAddress, Unavailable};
+use store_server::rpc::{Fingerprint, Member, PeerClient};
 use tokio::time::sleep;
 
 use super::verdict::{UNKNOWN, Verdict, find_corrupt};
-use crate::command::{Alarm, AlarmKind, Command, MemberId, Revision, Sender};
-use crate::engine::Reader;
-use crate::raft::{PeerAddress, Unavailable};
-use crate::rpc::{Fingerprint, Member, PeerClient};
 
 /// The longest pause before a check is repeated; each one reads everything.
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
@@ -63,7 +63,7 @@ pub(crate) async fn initial_check(
     if corrupt.contains(&me) || corrupt.contains(&UNKNOWN) {
         return Err(format!(
             "{me:x} found data inconsistency with peers; {}",
-            crate::remedy::remedies().replace_data
+            store_engine::remedy::remedies().replace_data
         ));
     }
     let passed = confirmed && corrupt.is_empty();

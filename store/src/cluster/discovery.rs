@@ -7,10 +7,9 @@ use std::time::Duration;
 use base::backoff::Backoff;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
-
-use crate::config::{ClusterMap, Discovery, DiscoveryService, MemberConfig, Url, urls};
-use crate::ids;
-use crate::rpc::DiscoveryClient;
+use store_config::{ClusterMap, Discovery, DiscoveryService, MemberConfig, Url, urls};
+use store_server::ids;
+use store_server::rpc::DiscoveryClient;
 
 /// Polling interval while members are missing.
 const POLL: Duration = Duration::from_millis(250);
@@ -36,6 +35,7 @@ pub(crate) async fn discover(
             member.cluster_token.clone_from(&service.token);
             from_service(member, service).await?
         }
+        Some(_) => unreachable!("the configuration has no other way of discovery"),
     };
     tracing::info!(cluster = urls::cluster_text(&member.initial_cluster), "discovered the members");
     Ok(())

@@ -8,12 +8,11 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use store_engine::command::Revision;
+use store_engine::fault::StopReason;
+use store_engine::remedy::{Remedies, remedies};
+use store_server::rpc::Member;
 use tokio::time::{sleep, timeout};
-
-use crate::command::Revision;
-use crate::fault::StopReason;
-use crate::remedy::{Remedies, remedies};
-use crate::rpc::Member;
 
 /// How many election timeouts a challenged member has to find its quorum.
 const ELECTIONS_MAX: u32 = 3;

@@ -12,10 +12,9 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-
-use crate::config::{ClusterMap, MemberConfig, ResolvedUrls, Url, no_duplicates};
-use crate::ids::Ids;
-use crate::rpc::{ClusterInfo, Dialer, MemberInfo};
+use store_config::{ClusterMap, MemberConfig, ResolvedUrls, Url, no_duplicates};
+use store_server::ids::Ids;
+use store_server::rpc::{ClusterInfo, Dialer, MemberInfo};
 
 /// How long a joining member waits for each peer, as in etcd.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,7 +26,7 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Refuses to go on if etcd runs at one of these peer URLs.
-pub(crate) async fn refuse_etcd(dialer: &Dialer, urls: &[Url]) -> Result<(), String> {
+async fn refuse_etcd(dialer: &Dialer, urls: &[Url]) -> Result<(), String> {
     let found = join_all(urls.iter().map(|url| dialer.is_etcd(url, BOOTSTRAP_TIMEOUT))).await;
     let Some((url, _)) = urls.iter().zip(found).find(|(_, is_etcd)| *is_etcd) else {
         return Ok(());
@@ -171,7 +170,7 @@ fn already_bootstrapped(ids: Ids) -> String {
         "member {:x} has already been bootstrapped: its data are lost, and with them its \
          Raft votes and the log entries that it has acknowledged. {}",
         ids.member.0,
-        crate::remedy::remedies().fetch_data
+        store_engine::remedy::remedies().fetch_data
     )
 }
 
@@ -218,8 +217,8 @@ fn resolve_alike(urls: &[Url], others: &[Url]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::MemberId;
-    use crate::config::urls::parse_cluster;
+    use store_config::urls::parse_cluster;
+    use store_engine::command::MemberId;
 
     fn two() -> ClusterInfo {
         let members = [(1, "http://127.0.0.1:1", "a"), (2, "http://127.0.0.1:2", "")];

@@ -16,12 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-
-use crate::config::{ClusterMap, MemberConfig, Url, no_duplicates, urls};
-use crate::ids;
-use crate::limits::CONFIG_FILE_BYTES_MAX;
-use crate::raft::{MemberChange, PeerAddress};
-use crate::rpc::{Dialer, Member};
+use store_config::{ClusterMap, MemberConfig, Url, no_duplicates, urls};
+use store_engine::limits::CONFIG_FILE_BYTES_MAX;
+use store_raft::{MemberChange, PeerAddress};
+use store_server::ids;
+use store_server::rpc::{Dialer, Member};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 

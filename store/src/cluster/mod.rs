@@ -1,35 +1,39 @@
 //! A member's cluster duties outside Raft: discovery ([`discovery`]), bootstrap ([`join`],
-//! [`replace`]), following a list of desired members ([`managed`]), publishing its attributes,
+//! [`replace`], [`takeover`]), following a list of desired members ([`managed`]), publishing its attributes,
 //! probing peers, corruption checks ([`corruption`]),
-//! defragmenting in turns ([`auto_defrag`]), leadership transfer before shutdown, and exiting after
+//! reporting [`damage`] and its [`repair`], leadership transfer before shutdown, and exiting after
 //! its removal or for a foreign history ([`fence`]).
 
-pub(crate) mod auto_defrag;
+pub(crate) mod damage;
 pub(crate) mod corruption;
 pub(crate) mod discovery;
 pub(crate) mod fence;
 pub(crate) mod join;
 pub(crate) mod managed;
+pub(crate) mod repair;
 pub(crate) mod replace;
+pub(crate) mod takeover;
 mod verdict;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-
-use crate::command::{self, Command};
-use crate::raft::{self, Unavailable};
-use crate::rpc::Member;
+use store_engine::command::{self, Command};
+use store_raft::{self as raft, Unavailable};
+use store_server::rpc::Member;
 
 /// Timeout of the leadership transfer at shutdown. The transfer takes a few round trips; without it
 /// the others would wait for an election timeout.
 const STEP_DOWN_DEADLINE: Duration = Duration::from_secs(1);
 
+/// The version of the peer protocol whose members check the quota themselves.
+const QUOTA_PROTOCOL: u64 = 4;
+
 /// Wait between attempts to publish this member's attributes.
 const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Publishes this member's name and client URLs, if they have changed, and its quota.
+/// Publishes this member's name and client URLs, and the quota.
 pub(crate) async fn publish(member: &Member) -> Result<(), Unavailable> {
     let me = command::Member {
         id: member.ids.member,
@@ -37,12 +41,16 @@ pub(crate) async fn publish(member: &Member) -> Result<(), Unavailable> {
         client_urls: member.config.advertise_client_urls.iter().map(ToString::to_string).collect(),
     };
     let mut commands = Vec::new();
-    if !member.reader.view().members().contains(&me) {
+    if member.cluster.keeps_quota {
+        // Once this is applied, so is any quota that was set before.
+        member.raft.propose(Command::MemberAttributes(me)).await?;
+    } else if !member.reader.view().members().contains(&me) {
         commands.push(Command::MemberAttributes(me));
     }
-    let quota =
-        Command::Quota { bytes: member.quota_bytes.unwrap_or(0), member: member.ids.member };
-    commands.push(quota);
+    commands.extend(member.quota_command());
+    if commands.is_empty() {
+        return Ok(());
+    }
     member.raft.propose_many(commands).await.map(drop)
 }
 
@@ -82,6 +90,10 @@ pub(crate) async fn probe(member: Arc<Member>) {
         if logged != now {
             logged = now;
             tracing::info!(api = now.api_text(), protocol = now.newest, "updated cluster version");
+        }
+        // Members of older releases do not check the quota that this one has logged.
+        if now.newest < QUOTA_PROTOCOL && !member.has_room(0) {
+            member.raise_nospace().await;
         }
         tokio::time::sleep(member.election_timeout).await;
     }

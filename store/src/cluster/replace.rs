@@ -7,13 +7,12 @@
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use store_config::{MemberConfig, Url};
+use store_engine::command::MemberId;
+use store_raft::{MemberChange, PeerAddress};
+use store_server::ids::Ids;
+use store_server::rpc::{ClusterInfo, Dialer, MemberInfo, PeerClient};
 use tokio::time::Instant;
-
-use crate::command::MemberId;
-use crate::config::{MemberConfig, Url};
-use crate::ids::Ids;
-use crate::raft::{MemberChange, PeerAddress};
-use crate::rpc::{ClusterInfo, Dialer, MemberInfo, PeerClient};
 
 /// How long the cluster may be without a leader, or refuse.
 const DEADLINE: Duration = Duration::from_secs(30);

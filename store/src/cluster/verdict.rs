@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use crate::rpc::Fingerprint;
+use store_server::rpc::Fingerprint;
 
 /// The member that an alarm names when no majority tells who is wrong, as in etcd.
 pub(super) const UNKNOWN: u64 = 0;
@@ -35,9 +35,10 @@ pub(super) fn find_corrupt(
     let mut groups = BTreeMap::<Group, Vec<u64>>::new();
     for &(id, theirs) in [(me, Some(own))].iter().chain(others) {
         match theirs.map(|theirs| (theirs.unreadable, group(own, theirs))) {
-            Some((true, _)) => verdict.corrupt.push(id),
+            Some((true, _)) if others.is_empty() => verdict.corrupt.push(id),
             Some((false, Some(group))) => groups.entry(group).or_default().push(id),
-            Some((false, None)) | None => verdict.unchecked.push(id),
+            // A damaged member serves nothing wrong, and repairs itself. An alarm would stop all.
+            Some((true, _) | (false, None)) | None => verdict.unchecked.push(id),
         }
     }
     let (majority, rest): (Vec<_>, Vec<_>) =
@@ -92,7 +93,7 @@ mod tests {
             (behind, compacted, vec![], false, vec![2, 3]),
             (same, skipped, vec![3], true, vec![]),
             (twice, twice, vec![1], false, vec![]),
-            (Some(broken), None, vec![2], false, vec![3]),
+            (Some(broken), same, vec![], true, vec![2]),
         ] {
             let verdict = find_corrupt(1, OWN, &[(2, second), (3, third)]);
             assert_eq!(verdict, Verdict { corrupt, confirmed, unchecked }, "{second:?} {third:?}");

@@ -15,9 +15,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use store_config::Rotation;
 use time::OffsetDateTime;
-
-use crate::config::Rotation;
 
 /// An open log file.
 pub(super) struct LogFile {

@@ -16,11 +16,13 @@ use std::sync::Arc;
 
 use base::repeats::Folded;
 use parking_lot::Mutex;
+use store_config::{LogConfig, LogOutput};
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::config::{LogConfig, LogOutput};
 use file::LogFile;
 use zap::Zap;
+
+pub use store_engine::logging::in_full;
 
 /// Why lines cannot go where they should.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +39,7 @@ pub fn install(config: &LogConfig) -> Result<(), LogError> {
     let level = config.level;
     let filter = tracing_subscriber::EnvFilter::builder().parse_lossy(format!(
         "{level},{},h2=error,hyper=error,loona_hpack=error",
-        crate::raft::LOG_FILTER
+        store_raft::LOG_FILTER
     ));
     let format = if config.json { Zap::Json } else { Zap::Console };
     let outputs = Outputs::open(config)?;
@@ -54,20 +56,6 @@ pub fn install(config: &LogConfig) -> Result<(), LogError> {
         tracing::warn!("log lines already have a destination; the configured one is not used");
     }
     Ok(())
-}
-
-/// An error and what caused it, in one line. Some errors name their cause already.
-pub fn in_full(error: &dyn std::error::Error) -> String {
-    let mut line = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let text = cause.to_string();
-        if !line.ends_with(&text) {
-            line = format!("{line}: {text}");
-        }
-        source = cause.source();
-    }
-    line
 }
 
 /// All log outputs.
@@ -123,22 +111,7 @@ impl Write for &Outputs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
-
-    #[derive(Debug, thiserror::Error)]
-    #[error("{text}")]
-    struct Layer {
-        text: &'static str,
-        source: Option<Box<Self>>,
-    }
-
-    #[test]
-    fn a_cause_is_told_once() {
-        let file = Layer { text: "no such file", source: None };
-        let read = Layer { text: "cannot read: no such file", source: Some(Box::new(file)) };
-        let start = Layer { text: "cannot start", source: Some(Box::new(read)) };
-        assert_eq!(in_full(&start), "cannot start: cannot read: no such file");
-    }
+    use store_config::Config;
 
     #[test]
     fn a_line_goes_to_every_file_in_the_chosen_format() {

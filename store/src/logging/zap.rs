@@ -78,14 +78,19 @@ fn level(level: Level) -> &'static str {
     }
 }
 
-/// `folder/file.rs:line`, from where our sources begin.
+/// `folder/file.rs:line`, with the folder that the library `store` has for the file's module.
 struct Caller<'a>(&'a Metadata<'a>);
 
 impl fmt::Display for Caller<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.0.file().unwrap_or("");
-        let file = path.rsplit_once("src/").map_or(path, |(_, file)| file);
-        write!(f, "{file}:{}", self.0.line().unwrap_or(0))
+        let (before, file) = path.rsplit_once("src/").unwrap_or(("", path));
+        let folder = match before.rsplit_once("store/crates/") {
+            Some((_, "etcd-files/")) => "image/",
+            Some((_, folder @ ("raft/" | "config/"))) => folder,
+            _ => "",
+        };
+        write!(f, "{folder}{file}:{}", self.0.line().unwrap_or(0))
     }
 }
 

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
+use store_config::{BackupConfig, Config, StorageKind};
+use store_server::rpc::Member;
+use store_server::tasks::Tasks;
+use store_tools::backup::{self, Home, Monitor, Owner, Request, Status};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
-
-use crate::backup::{self, Home, Monitor, Owner, Request, Status};
-use crate::config::{BackupConfig, Config, StorageKind};
-use crate::rpc::Member;
-use crate::tasks::Tasks;
 
 /// The backup's task. It outlives the member's other tasks, to save what they apply last.
 pub(super) struct Backup {

@@ -2,21 +2,25 @@
 //! data.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
 
-use super::{Listeners, StartError, data, history, managed};
-use crate::cluster::{corruption, discovery::discover, fence, join, replace::replace};
-use crate::config::{
-    ClusterConfig, Config, ConfigError, Discovery, Gate, MemberConfig, StorageKind, Url,
-};
-use crate::engine::Engine;
-use crate::fault::Fault;
-use crate::ids::{self, Ids};
-use crate::image::NewCluster;
-use crate::offline::{Takeover, etcd_peers, rejoin};
-use crate::raft::{self, Peer, PeerAddress};
-use crate::random::Random;
-use crate::rpc::{Dialer, History, PeerClient};
-use crate::wal::Wal;
+use store_config::{ClusterConfig, Config, ConfigError, Discovery, Gate, MemberConfig, Url};
+use store_engine::engine::Engine;
+use store_engine::fault::Fault;
+use store_engine::random::Random;
+use store_engine::wal::Wal;
+use store_etcd_files::NewCluster;
+use store_raft::{self as raft, Peer, PeerAddress};
+use store_server::ids::{self, Ids};
+use store_server::listen::waiting::Waiting;
+use store_server::rpc::{Dialer, History, PeerClient};
+use store_tools::offline::rejoin;
+use tokio::time::Instant;
+
+use super::{Listeners, StartError, data, history, managed, takeover};
+use crate::cluster::{corruption, discovery::discover, fence, join, repair, replace::replace};
 
 /// A member that is ready to start Raft.
 pub(super) struct Bootstrapped {
@@ -26,9 +30,9 @@ pub(super) struct Bootstrapped {
     pub(super) peers: PeerClient,
     /// The initial membership; empty for a member that gets it from the leader.
     pub(super) members: BTreeMap<u64, Peer>,
-    /// The last entry of etcd's log, if there is nothing here but etcd's data.
-    pub(super) taken_over: Option<u64>,
     pub(super) check: PendingCheck,
+    /// The earliest time to stop for a repair: later, if this start has left the files damaged.
+    pub(super) repair_at: Instant,
 }
 
 /// Whether the data are still to be compared once the member has caught up, and why.
@@ -43,51 +47,12 @@ fn refused(reason: String) -> StartError {
     StartError::Cluster(ConfigError::Invalid(reason))
 }
 
+fn unusable(directory: &Path, error: &io::Error) -> StartError {
+    StartError::Directory { path: directory.to_owned(), reason: error.to_string() }
+}
+
 fn parse(urls: &[String]) -> Vec<Url> {
     urls.iter().filter_map(|url| Url::parse(url).ok()).collect()
-}
-
-/// Leaves etcd's data alone while etcd runs on other members: the binary can then just be put back.
-pub(super) async fn refuse_partial_takeover(config: &Config) -> Result<(), StartError> {
-    if config.disk.storage == StorageKind::Memory {
-        return Ok(());
-    }
-    let data_dir = config.disk.data_dir.clone();
-    let urls = tokio::task::spawn_blocking(move || etcd_peers(&data_dir)).await;
-    let urls = parse(&urls.expect("reading does not panic"));
-    join::refuse_etcd(&Dialer::new(config), &urls).await.map_err(refused)
-}
-
-/// Takes over etcd's data, if there are any, with the last writes that only its leader has applied.
-async fn take_over(
-    config: &Config,
-    listeners: &Listeners,
-    dialer: &Dialer,
-) -> Result<(), StartError> {
-    if config.disk.storage == StorageKind::Memory || config.devices.is_some() {
-        return Ok(());
-    }
-    let failed = |reason| StartError::Takeover { path: config.disk.data_dir.clone(), reason };
-    let data_dir = config.disk.data_dir.clone();
-    let wal_dir = config.disk.wal_dir.clone().unwrap_or_else(|| data_dir.join("member/wal"));
-    let begun = tokio::task::spawn_blocking(move || Takeover::begin(&data_dir, &wal_dir)).await;
-    let Some(takeover) = begun.expect("converting does not panic").map_err(failed)? else {
-        return Ok(());
-    };
-
-    let tail = match takeover.tail_request() {
-        Some(request) if !config.cluster.force_new_cluster => {
-            tracing::info!("waiting for the member that has led etcd, to fetch its last writes");
-            // That member first asks whether etcd still runs here, and silence would delay it.
-            tokio::select! {
-                tail = dialer.fetch_tail(&request) => tail,
-                () = listeners.answer_waiting(None) => None,
-            }
-        }
-        _ => None,
-    };
-    let finished = tokio::task::spawn_blocking(move || takeover.finish(tail)).await;
-    finished.expect("converting does not panic").map_err(failed)
 }
 
 pub(super) async fn bootstrap(
@@ -97,15 +62,11 @@ pub(super) async fn bootstrap(
 ) -> Result<Bootstrapped, StartError> {
     let data_dir = &config.disk.data_dir;
     let dialer = Dialer::new(config);
-    let unusable = |error: std::io::Error| StartError::Directory {
-        path: data_dir.clone(),
-        reason: error.to_string(),
-    };
-    Box::pin(take_over(config, listeners, &dialer)).await?;
+    Box::pin(takeover::replace_database(config, listeners, &dialer)).await?;
     let directories = data::Directories::prepare(config).await?;
     let new = directories.as_ref().is_none_or(|directories| directories.new);
-    let repair = match directories {
-        Some(_) => rejoin::requested(data_dir).map_err(unusable)?,
+    let rejoining = match directories {
+        Some(_) => rejoin::requested(data_dir).map_err(|error| unusable(data_dir, &error))?,
         None => None,
     };
     let mut member = config.member.clone();
@@ -115,7 +76,7 @@ pub(super) async fn bootstrap(
         _ if !new => derive(&member),
         Some(_) if force_new => return Err(refused(managed::NO_SURVIVOR.to_owned())),
         Some(path) => managed::identify(config, path, listeners, ids::added_id(random)).await,
-        None => identify(&mut member, discovery, &dialer, repair.as_deref(), random).await?,
+        None => identify(&mut member, discovery, &dialer, rejoining.as_deref(), random).await?,
     };
     let data::Data { engine, wal, ids, database } =
         data::open(config, directories, ids, random.salt()).await?;
@@ -128,15 +89,14 @@ pub(super) async fn bootstrap(
     }
     let members = first_members(&member, ids, kept, &config.cluster);
     let reader = engine.reader();
-    // Unlike the snapshot of a running cluster, etcd's data come without the members' names.
-    let taken_over = engine
-        .installed()
-        .filter(|entry| *entry > NewCluster::RESTORED.index && reader.view().members().is_empty());
+    let is_taken_over =
+        takeover::is_imported(&engine) && engine.installed() > Some(NewCluster::RESTORED.index);
+    let has_log = wal.state().last.is_some();
     let start = history::Start {
         disk: database,
         reader: reader.clone(),
-        has_log: wal.state().last.is_some(),
-        is_taken_over: taken_over.is_some(),
+        has_log,
+        is_taken_over,
         members: members.len(),
         force_new_cluster: force_new,
         random: u64::from_be_bytes(random.secret()),
@@ -144,16 +104,23 @@ pub(super) async fn bootstrap(
     let mut history = open_history(start).await.inspect_err(|_| wal.close())?;
     history.process = Some(u64::from_be_bytes(random.secret()));
     let peers = PeerClient::new(ids, config.raft.election_timeout, dialer.with_history(history));
+    let (engine, wal) = takeover::adopt_log(config, engine, wal).await?;
 
-    let mut check = if repair.is_some() { PendingCheck::Repaired } else { PendingCheck::None };
-    let is_due = !new && repair.is_none() && config.gates.enabled(Gate::InitialCorruptCheck);
-    if is_due && taken_over.is_some() && wal.state().last.is_none() {
-        // The check reads all data, and the clients of etcd are waiting.
+    let others = members.iter().filter(|(id, _)| **id != ids.member.0 && !force_new);
+    let others: Vec<_> =
+        others.map(|(id, peer)| PeerAddress { id: *id, urls: peer.urls.clone() }).collect();
+    let (engine, wal) = Box::pin(repair_files(engine, wal, listeners, &peers, &others)).await?;
+    let delay = if reader.needs_repair()? { repair::RETRY_DELAY } else { Duration::ZERO };
+    let repair_at = Instant::now() + delay;
+
+    let mut check = if rejoining.is_some() { PendingCheck::Repaired } else { PendingCheck::None };
+    let is_due = !new && rejoining.is_none() && config.gates.enabled(Gate::InitialCorruptCheck);
+    // The members of a cluster compare their data after every move; one that is alone, on request.
+    let checks_move = is_taken_over && (!others.is_empty() || is_due && !has_log);
+    if checks_move {
+        // The check reads all data, so it runs once etcd's clients are served again.
         check = PendingCheck::Initial;
     } else if is_due {
-        let others = members.iter().filter(|(id, _)| **id != ids.member.0 && !force_new);
-        let others: Vec<_> =
-            others.map(|(id, peer)| PeerAddress { id: *id, urls: peer.urls.clone() }).collect();
         match corruption::initial_check(ids.member.0, &reader, &peers, &others).await {
             Ok(true) => {}
             Ok(false) => check = PendingCheck::Initial,
@@ -163,7 +130,41 @@ pub(super) async fn bootstrap(
             }
         }
     }
-    Ok(Bootstrapped { engine, wal, ids, peers, members, taken_over, check })
+    Ok(Bootstrapped { engine, wal, ids, peers, members, check, repair_at })
+}
+
+/// Replaces damaged files by a snapshot of another member. If none sends one, the member goes on with
+/// the files that it has, unless they are of no use.
+async fn repair_files(
+    mut engine: Engine,
+    wal: Wal,
+    listeners: &Listeners,
+    peers: &PeerClient,
+    others: &[PeerAddress],
+) -> Result<(Engine, Wal), StartError> {
+    let reader = engine.reader();
+    let mut fetched = None;
+    if !others.is_empty() && reader.needs_repair()? {
+        reader.recall_damage();
+        // Peers are refused at once meanwhile, so that they do not wait for a timeout.
+        fetched = tokio::select! {
+            fetched = repair::fetch(&reader, peers, others) => fetched,
+            () = listeners.answer_waiting(Waiting::Busy) => None,
+        };
+    }
+
+    let Some(snapshot) = fetched else {
+        let Some(fault) = reader.fault().borrow().clone() else { return Ok((engine, wal)) };
+        wal.close();
+        return Err(fault.into());
+    };
+    let installed = tokio::task::spawn_blocking(move || {
+        engine.install(snapshot)?;
+        data::catch_up_vote(&engine, &wal)?;
+        tracing::info!(entry = engine.installed(), "replaced this member's damaged files");
+        Ok((engine, wal))
+    });
+    installed.await.expect("installing does not panic")
 }
 
 async fn open_history(start: history::Start) -> Result<History, StartError> {
@@ -173,18 +174,18 @@ async fn open_history(start: history::Start) -> Result<History, StartError> {
     if is_fenced { Err(refused(fence::fenced())) } else { Ok(history) }
 }
 
-/// Determines the ids of a member without data. `repair` are the peer URLs from its old data.
+/// Determines the ids of a member without data. `rejoining` has the peer URLs from its old data.
 async fn identify(
     member: &mut MemberConfig,
     discovery: Option<&Discovery>,
     dialer: &Dialer,
-    repair: Option<&[String]>,
+    rejoining: Option<&[String]>,
     random: &Random,
 ) -> Result<Ids, StartError> {
-    if repair.is_none_or(<[String]>::is_empty) {
+    if rejoining.is_none_or(<[String]>::is_empty) {
         discover(member, discovery).await.map_err(refused)?;
     }
-    let ids = match repair {
+    let ids = match rejoining {
         Some(known) => replace(member, dialer, parse(known), ids::added_id(random)).await,
         None if member.existing && discovery.is_none() && join::other_urls(member).is_empty() => {
             return Err(StartError::Joining);

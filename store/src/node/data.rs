@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use store_config::{Config, StorageKind};
+use store_engine::command::MemberId;
+use store_engine::engine::{Engine, EngineConfig, Identity, Storage, maintenance};
+use store_engine::fault::Fault;
+use store_engine::limits::{DATA_DIRECTORY_LOCK_TIMEOUT, VOLATILE_SEGMENT_BYTES};
+use store_engine::wal::{self, RealDisk, VolatileDisk, Wal};
+use store_server::ids::Ids;
+use store_tools::offline::unfinished;
 use tokio::time::Instant;
 
 use super::StartError;
-use crate::command::MemberId;
-use crate::config::{Config, StorageKind};
-use crate::engine::{Devices, Engine, EngineConfig, Identity, Storage, maintenance};
-use crate::fault::Fault;
-use crate::ids::Ids;
-use crate::limits::{DATA_DIRECTORY_LOCK_TIMEOUT, VOLATILE_SEGMENT_BYTES};
-use crate::offline::unfinished;
-use crate::wal::{self, RealDisk, VolatileDisk, Wal};
 
 /// Where things are on disk: `<data-dir>/member/{db,wal}`. A volatile store has none.
 #[derive(Clone)]
@@ -53,8 +53,10 @@ impl Directories {
         }
         let member = root.join("member");
         let wal = config.disk.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-        let devices = config.devices.as_ref();
-        let new = !devices.map_or_else(|| has_begun(&member.join("db"), &wal), Devices::are_used);
+        let new = match &config.devices {
+            Some(devices) => !devices.are_used(),
+            None => !has_begun(&member.join("db"), &wal)?,
+        };
         make_directory(&member)?;
         make_directory(&wal)?;
         if config.disk.wal_dir.is_some() {
@@ -65,10 +67,30 @@ impl Directories {
 }
 
 /// Whether a start has got as far as writing the member's identity. The log is begun after that.
-fn has_begun(db: &Path, wal: &Path) -> bool {
-    let is_segment = |entry: std::fs::DirEntry| entry.path().extension() == Some("wal".as_ref());
-    let has_log = || std::fs::read_dir(wal).is_ok_and(|files| files.flatten().any(is_segment));
-    db.exists() && (has_log() || !maintenance::is_blank(db))
+///
+/// A member without data may found a cluster, or replace its former self in one. So what cannot be
+/// read must not count as missing.
+fn has_begun(db: &Path, wal: &Path) -> Result<bool, StartError> {
+    let unreadable = |path: &Path, error: io::Error| StartError::Directory {
+        path: path.to_owned(),
+        reason: format!("it may hold data, and cannot be read: {error}"),
+    };
+    let has_database = maintenance::try_exists(db).map_err(|error| unreadable(db, error))?;
+    let has_log = has_log(wal).map_err(|error| unreadable(wal, error))?;
+    Ok((has_log && db.exists()) || (has_database && !maintenance::is_blank(db)))
+}
+
+fn has_log(wal: &Path) -> io::Result<bool> {
+    let entries = match std::fs::read_dir(wal) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        entries => entries?,
+    };
+    for entry in entries {
+        if entry?.path().extension() == Some("wal".as_ref()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn make_directory(path: &Path) -> Result<(), StartError> {
@@ -156,19 +178,26 @@ async fn open_now(
         if let Some(devices) = &devices {
             (devices.tune)(&mut engine_config);
         }
-        let engine = Engine::open(engine_config)?;
+        let engine = Engine::open_for_repair(engine_config)?;
         let identity = engine.identity();
         let cluster = identity.cluster;
         let node = identity.member;
         let wal = Wal::open(log, wal::Config { segment_bytes, cluster, node, salt })?;
-        // Restored data have a term and no log yet: the first election must be for a later one.
-        let term = crate::raft::describe(engine.applied().1)?.term;
-        if engine.installed().is_some() && wal.state().vote.is_none() {
-            wal.submit_wait(vec![wal::Record::Vote(wal::Vote { term, node, committed: false })])?;
-        }
+        catch_up_vote(&engine, &wal)?;
         Ok(Data { engine, wal, ids: Ids { cluster, member: MemberId(node) }, database })
     });
     opened.await.expect("opening does not panic")
+}
+
+/// Restored or repaired data may be of a term that the log has not seen. The next election must be
+/// for a later one. Waits for the disk.
+pub(super) fn catch_up_vote(engine: &Engine, wal: &Wal) -> Result<(), StartError> {
+    let term = store_raft::describe(engine.applied().1)?.term;
+    if engine.installed().is_some() && wal.state().vote.is_none_or(|vote| vote.term < term) {
+        let vote = wal::Vote { term, node: engine.identity().member, committed: false };
+        wal.submit_wait(vec![wal::Record::Vote(vote)])?;
+    }
+    Ok(())
 }
 
 fn open_disk(directory: &Path, fsync: bool) -> Result<Arc<dyn wal::Disk>, StartError> {

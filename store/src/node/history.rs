@@ -10,14 +10,14 @@
 use std::sync::Arc;
 
 use sha1::{Digest as _, Sha1};
-
-use crate::engine::{ConsistentSnapshot, Reader};
-use crate::fault::Fault;
-use crate::image::NewCluster;
-use crate::machine::rows::Version;
-use crate::rpc::{History, HistoryRecord};
-use crate::wal::Disk;
-use crate::{ids, raft};
+use store_engine::engine::{ConsistentSnapshot, Reader};
+use store_engine::fault::Fault;
+use store_engine::machine::rows::Version;
+use store_engine::wal::Disk;
+use store_etcd_files::NewCluster;
+use store_raft as raft;
+use store_server::ids;
+use store_server::rpc::{History, HistoryRecord};
 
 /// The members of etcd stop at different entries, so no hash of their data is common to them. A
 /// constant still separates them from members that were restored under the same ids, whose lower
@@ -47,9 +47,7 @@ impl Start {
         let stored = match &self.disk {
             Some(disk) if !starts_over => HistoryRecord::read(&**disk)?,
             // A supervisor restarts a fenced member with the same flags.
-            Some(disk) if !is_empty => {
-                HistoryRecord::read(&**disk).ok().flatten().filter(|record| record.fenced)
-            }
+            Some(disk) if !is_empty => HistoryRecord::read(&**disk)?.filter(|record| record.fenced),
             _ => None,
         };
         let disk = self.disk.as_ref().map(Arc::downgrade);

@@ -4,14 +4,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use store_config::{Config, StorageKind, Url};
+use store_server::listen::{
+    Security, Workers,
+    waiting::{self, Waiting},
+};
+use store_server::rpc::Surface;
+use store_server::socket::Listener;
+use store_server::tasks::Tasks;
+use store_server::tls::Tls;
 
 use super::StartError;
-use crate::config::{Config, StorageKind, Url};
-use crate::listen::{Security, Workers, waiting};
-use crate::rpc::Surface;
-use crate::socket::Listener;
-use crate::tasks::Tasks;
-use crate::tls::Tls;
 
 /// Sockets that are bound and not yet served.
 pub(super) struct Listeners {
@@ -55,11 +58,11 @@ impl Listeners {
     }
 
     /// Tells peers that this process cannot serve yet. Returns only if there is no peer listener.
-    pub(super) async fn answer_waiting(&self, ticket: Option<u64>) {
+    pub(super) async fn answer_waiting(&self, state: Waiting) {
         let mut servers = Vec::new();
         for (listener, security, surface) in &self.bound {
             if *surface == Surface::Peers {
-                servers.push(waiting::serve(listener, security, ticket));
+                servers.push(waiting::serve(listener, security, state));
             }
         }
         join_all(servers).await;

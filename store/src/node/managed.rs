@@ -7,17 +7,18 @@ use std::time::Duration;
 use std::{fs, io};
 
 use futures_util::future::{BoxFuture, FutureExt as _};
+use store_config::{ClusterMap, Config, MemberConfig};
+use store_engine::command::MemberId;
+use store_engine::fault::StopReason;
+use store_server::ids::{self, Ids};
+use store_server::listen::waiting::Waiting;
+use store_server::rpc::{Dialer, Member};
+use store_tools::offline::rejoin;
 use tokio::time::sleep;
 
 use super::listeners::Listeners;
 use crate::cluster::managed::{self, Step};
 use crate::cluster::{fence, replace::replace};
-use crate::command::MemberId;
-use crate::config::{ClusterMap, Config, MemberConfig};
-use crate::fault::StopReason;
-use crate::ids::{self, Ids};
-use crate::offline::rejoin;
-use crate::rpc::{Dialer, Member};
 
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -60,12 +61,14 @@ async fn attempt(
     // Data that were set aside prove that a cluster exists, so none may be founded.
     let data_dir = &config.disk.data_dir;
     let step = match rejoin::requested(data_dir) {
-        Ok(None) if !data_dir.join(REMOVED_DATA).exists() => tokio::select! {
-            step = await_others(&config.member, path, &listed, &dialer).boxed() => step,
-            () = listeners.answer_waiting(Some(ticket)) => {
-                Step::Wait("--listen-peer-urls is empty".to_owned())
+        Ok(None) if matches!(data_dir.join(REMOVED_DATA).try_exists(), Ok(false)) => {
+            tokio::select! {
+                step = await_others(&config.member, path, &listed, &dialer).boxed() => step,
+                () = listeners.answer_waiting(Waiting::Ticket(ticket)) => {
+                    Step::Wait("--listen-peer-urls is empty".to_owned())
+                }
             }
-        },
+        }
         _ => Step::Join,
     };
 

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use proto::{authpb, etcdserverpb as pb};
+use store_config::{Config, Url};
+use store_engine::command::{Command, LeaseId, Sender};
+use store_raft::UnappliedCheckpoint;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::oneshot;
 use tonic::{Code, Request};
 
 use super::Node;
-use crate::command::{Command, LeaseId, Sender};
-use crate::config::{Config, Url};
-use crate::raft::UnappliedCheckpoint;
 
 /// The leases of alice's lock and of a key that she may not write.
 const OWN: i64 = 1;
@@ -179,7 +179,7 @@ async fn a_thread_that_serves_connections_cannot_take_the_state_machine() {
     let node = Box::pin(start(&dir)).await;
     let reader = node.member.reader.clone();
     let worker = std::thread::spawn(move || {
-        crate::engine::forbid_waiting_for_apply();
+        store_engine::engine::forbid_waiting_for_apply();
         reader.with_leases(|_, _| ());
     });
     assert!(worker.join().is_err());
@@ -229,7 +229,7 @@ async fn a_clock_is_read_from_the_peer_port() {
     let node = Box::pin(Node::start(config)).await.unwrap();
 
     let urls = vec![format!("http://{}", node.addresses()[0])];
-    let drift = node.member.measure_drift(&crate::raft::PeerAddress { id: 7, urls }).await;
+    let drift = node.member.measure_drift(&store_raft::PeerAddress { id: 7, urls }).await;
     assert_eq!(drift, Some(Duration::ZERO));
     node.shutdown().await;
 }

@@ -21,7 +21,7 @@ impl Bug {
     /// # Panics
     /// If they have one already.
     pub fn seed(self) {
-        use crate::seeded_bugs::Bug as Live;
+        use store_raft::seeded_bugs::Bug as Live;
         let bug = match self {
             Self::AcknowledgeBeforeFsync => Live::AcknowledgeBeforeFsync,
             Self::ReadWithoutQuorum => Live::ReadWithoutQuorum,

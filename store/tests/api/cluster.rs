@@ -581,3 +581,34 @@ async fn a_learner_is_healthy_and_not_ready() {
     }
     cluster.end().await;
 }
+
+/// Goal: the sender of an undecodable append or snapshot piece is told why its stream ends.
+#[tokio::test]
+async fn an_undecodable_peer_message_ends_its_stream_with_the_cause() {
+    let mut cluster = Cluster::start(1).await;
+    let header = cluster.status(0).await.header.expect("a header");
+    let address = cluster.configs[0].listen.peer_urls[0].to_string();
+    let channel = Channel::from_shared(address).expect("a URL").connect().await;
+    let as_peer = |mut request: tonic::Request<()>| {
+        for (name, number) in [
+            ("store-peer-protocol", 1),
+            ("store-cluster-id", header.cluster_id),
+            ("store-member-to", header.member_id),
+        ] {
+            request.metadata_mut().insert(name, format!("{number:x}").parse().expect("ASCII"));
+        }
+        Ok(request)
+    };
+    let channel = channel.expect("a connection");
+    let mut peer = proto::peer::peer_client::PeerClient::with_interceptor(channel, as_peer);
+
+    // Both messages lack their vote.
+    let replies = peer.replicate(tokio_stream::once(Default::default())).await;
+    let (_, append) = refused(replies.expect("a stream").into_inner().message().await);
+    let (_, piece) = refused(peer.send_snapshot(tokio_stream::once(Default::default())).await);
+    for message in [append, piece] {
+        assert!(message.contains("lacks a field"), "{message}");
+    }
+    drop(peer);
+    cluster.stop(0).await;
+}

@@ -230,7 +230,10 @@ async fn let_through(guarded: &Guarded, path: &str, message: &[u8], user: Option
     // No sample has to wait: all that queue use one lease, and so one key.
     let answered = tokio::time::timeout(std::time::Duration::from_secs(20), asked).await;
     match answered.expect(path) {
-        Err(status) => !REFUSALS.contains(&status.message()),
+        Err(status) => {
+            assert_ne!(status.code(), Code::Unimplemented, "{path} has no handler");
+            !REFUSALS.contains(&status.message())
+        }
         Ok(Some(answer)) if path.ends_with("/Watch") => {
             !pb::WatchResponse::decode(answer).expect("an answer").canceled
         }

@@ -3,7 +3,7 @@
 //! `format3.tar.gz` is the data directory of a store that was killed: a database in format 3, that of
 //! release 0.1.0 (05a6969), with a compacted history, a lease, users and a role; a run on top of it; and a
 //! log that holds more than both. Whoever changes a format keeps this test as it is and adds a directory
-//! of the new one.
+//! of the new one. `format4.tar.gz` is the same store in format 4.
 //!
 //! `backup1.tar.gz` is a continuous backup in format 1 of that store, over three starts. It has two
 //! snapshots, and changes of keys, leases and users, with a transaction and a compaction.
@@ -30,6 +30,15 @@ async fn format_3_opens_whole() {
         holds_all(node.connect(), start).await;
         node.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn format_4_opens_whole() {
+    let dir = unpack("format4.tar.gz");
+    let node = Node::start(Config::new("golden", dir.path().to_owned())).await;
+    let node = node.expect("the data open");
+    holds_all(node.connect(), "first").await;
+    node.shutdown().await;
 }
 
 /// Goal: a backup in format 1 replays to the hash that its store had, and its first point is the

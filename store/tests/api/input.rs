@@ -299,6 +299,28 @@ async fn a_hash_that_was_told_outlives_the_compaction_to_its_revision() {
     world.stop().await;
 }
 
+/// Goal: a version counts 32 bytes beside its key and value, which is less than in etcd.
+#[tokio::test]
+async fn small_keys_count_no_more_than_in_etcd() {
+    let world = World::start_with(|config| config.disk.quota_bytes = Some(20_000)).await;
+    let used = async || {
+        let status = world.maintenance().status(pb::StatusRequest {}).await.expect("a status");
+        status.into_inner().db_size
+    };
+    for round in 1..=2 {
+        for number in 0..200 {
+            world.put(&format!("k{number:03}"), "four").await;
+        }
+        assert_eq!(used().await, round * 200 * 40);
+    }
+
+    world.kv().delete_range(delete("k100", "l")).await.expect("a delete");
+    let upto = pb::CompactionRequest { revision: 302, physical: true };
+    world.kv().compact(upto).await.expect("a compaction");
+    assert_eq!(used().await, 299 * 40 + 100 * 36, "101 versions are forgotten");
+    world.stop().await;
+}
+
 #[tokio::test]
 async fn a_full_store_refuses_writes_and_recovers() {
     let world = World::start_with(|config| config.disk.quota_bytes = Some(4000)).await;

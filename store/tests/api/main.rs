@@ -17,6 +17,7 @@ mod port;
 mod ports;
 mod process;
 mod queue;
+mod reference;
 mod released;
 mod start;
 mod stop;

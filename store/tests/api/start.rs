@@ -55,3 +55,36 @@ async fn a_quick_restart_waits_for_the_data() {
     old.shutdown().await;
     new.await.expect("the data are free").shutdown().await;
 }
+
+/// Goal: data that cannot be read are not taken for missing ones, be they ours or etcd's. Not even
+/// root can read a link to itself.
+#[tokio::test]
+async fn no_empty_store_begins_beside_unreadable_data() {
+    for name in ["db", "wal", "snap"] {
+        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let member = dir.path().join("member");
+        std::fs::create_dir(&member).expect("the folder is ours");
+        std::os::unix::fs::symlink(name, member.join(name)).expect("a link");
+
+        let started = Node::start(Config::new("test", dir.path().to_owned())).await;
+        let error = store::logging::in_full(&started.err().expect("the start is refused"));
+        assert!(error.contains(&format!("member/{name}")), "{error}");
+        assert!(error.contains("may hold data"), "{error}");
+    }
+}
+
+/// Goal: a damaged history record, which may hold a fence, stops `--force-new-cluster` too.
+#[tokio::test]
+async fn a_damaged_history_is_not_forced_aside() {
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let mut config = Config::new("test", dir.path().to_owned());
+    Node::start(config.clone()).await.expect("the node starts").shutdown().await;
+    let history = dir.path().join("member/db/history.json");
+    std::fs::write(&history, "").expect("the folder is ours");
+
+    config.cluster.force_new_cluster = true;
+    let error = Node::start(config.clone()).await.err().expect("the start is refused");
+    assert!(store::logging::in_full(&error).contains("history.json"), "{error}");
+    std::fs::remove_file(&history).expect("it is there");
+    Node::start(config).await.expect("the remedy works").shutdown().await;
+}

@@ -13,7 +13,7 @@ fn the_orchestrator_says_what_is_wrong_with_its_flags() {
     for (args, needle) in [
         (vec!["up", "--no-such-flag"], "no-such-flag"),
         (vec!["server"], "use `orchestrator up`"),
-        (vec!["up", "--disable", "traefik"], "use --no-ingress"),
+        (vec!["up", "--disable-kube-proxy"], "use --disable kube-proxy"),
         (vec!["up", "--no-node", "--config", "/no/such/config.yaml"], "/no/such/config.yaml"),
         (vec!["up", "--no-node", &port, "--cluster-cidr", "10.96.0.0/16"], "overlap"),
         (vec!["up", "--no-node", "--cluster-cidr", "banana"], "banana"),

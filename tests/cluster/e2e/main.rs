@@ -2,6 +2,7 @@
 
 mod access;
 mod bad_input;
+mod builtin_crds;
 mod hello;
 mod memory;
 mod neighbours;
@@ -9,6 +10,7 @@ mod network;
 mod registry;
 mod services;
 mod sharing;
+mod standard_paths;
 mod streams;
 mod teams;
 mod transcripts;

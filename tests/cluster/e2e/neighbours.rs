@@ -4,7 +4,7 @@ use tests::cluster::Cluster;
 use tests::process::eventually;
 use tests::world::text;
 
-const OTHER_PORTS: &[&str] =
+pub(crate) const OTHER_PORTS: &[&str] =
     &["--api-port", "7443", "--kubelet-port", "10350", "--store-listen", "https://127.0.0.1:3379"];
 
 #[test]

@@ -1,8 +1,10 @@
 //! Traffic into the cluster and between its pods: Ingresses, load balancers, network policies.
 
+mod counterparts;
 mod gateway;
 mod ingress;
 mod load_balancer;
+mod node_parts;
 mod policy;
 
 use std::fmt::Debug;

@@ -80,8 +80,12 @@ fn a_pushed_image_runs_in_its_own_namespace(cluster: &Cluster) {
 
     start("late --image=shop:v2");
     cluster.kubectl("wait pod/early pod/late --for=jsonpath={.status.phase}=Succeeded");
-    let pinned = cluster.kubectl("get pod late -o jsonpath={.spec.containers[0].image}");
-    assert!(pinned.starts_with("registry.orchestrator.local/default/shop:v2@sha256:"), "{pinned}");
+    let field = |path: &str| cluster.kubectl(&format!("get pod late -o jsonpath={{{path}}}"));
+    assert_eq!(field(".spec.containers[0].image"), "shop:v2");
+    assert_eq!(field(".status.containerStatuses[0].image"), "shop:v2");
+    let pinned = field(".status.containerStatuses[0].imageID");
+    assert!(pinned.starts_with("registry.orchestrator.local/default/shop@sha256:"), "{pinned}");
+    an_applied_pod_stays_as_written(cluster);
     start(&format!("other -n kube-system --image={pinned}"));
     cluster.eventually_json("pod other -n kube-system", "another namespace is refused", |pod| {
         pod["status"].to_string().contains("belongs to namespace default")
@@ -101,6 +105,18 @@ fn a_pushed_image_runs_in_its_own_namespace(cluster: &Cluster) {
 
     assert!(image(push).status.success());
     only_whole_images_count(cluster);
+}
+
+fn an_applied_pod_stays_as_written(cluster: &Cluster) {
+    let file = cluster.dir().join("applied.yaml");
+    let pod = "{apiVersion: v1, kind: Pod, metadata: {name: applied}, spec: {restartPolicy: Never, \
+               containers: [{name: c, image: 'shop:v2', args: [echo]}]}}";
+    std::fs::write(&file, format!("---\n{pod}")).expect("writes");
+    let with_file = |verb: &str| cluster.kubectl(&format!("{verb} -f {}", file.display()));
+    with_file("apply");
+    await_status(cluster, "applied", "Succeeded");
+    assert_eq!(with_file("apply").trim(), "pod/applied unchanged");
+    assert_eq!(with_file("diff"), "");
 }
 
 fn await_status(cluster: &Cluster, pod: &str, part: &str) {
@@ -127,7 +143,7 @@ fn only_whole_images_count(cluster: &Cluster) {
 
     push("testbox", &original.replace("oci.image.config", "cncf.helm.config"), &blobs);
     let admitted = cluster.kubectl("run chart --image=testbox:v1 --dry-run=server -o json");
-    assert!(admitted.contains(r#""image": "testbox:v1""#), "{admitted}");
+    assert!(!admitted.contains("registry.orchestrator.local"), "{admitted}");
 
     push("guess", &original.replace("layer.v1", "layer.nondistributable.v1"), &blobs[..1]);
     cluster.kubectl("run guess --image=guess:v1 --restart=Never -- echo");

@@ -1,6 +1,7 @@
-//! The configuration file, the manifests folder, `check` and `status`.
+//! The configuration file, the manifests folder, `check`, `settings` and `status`.
 
 mod manifests;
+mod settings;
 mod status;
 
 use std::fs;

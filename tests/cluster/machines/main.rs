@@ -1,6 +1,7 @@
 //! A cluster of many machines.
 
 mod certificates;
+mod cni_chain;
 mod data_life;
 mod disaster;
 mod failover;
@@ -19,4 +20,5 @@ mod site;
 mod tunnel;
 mod upgrade;
 mod volumes;
+mod walk_throughs;
 mod wireguard;

@@ -165,11 +165,14 @@ fn wait_for_setting(cluster: &Machines, value: &str) {
 }
 
 fn a_scraper_is_admitted_by_its_token_and_its_role(cluster: &Machines, node: &Machine) {
-    let token = cluster
-        .kubectl("exec all -- testbox cat /var/run/secrets/kubernetes.io/serviceaccount/token");
+    let account = "exec all -- testbox cat /var/run/secrets/kubernetes.io/serviceaccount";
+    let token = cluster.kubectl(&format!("{account}/token"));
+    let ca = cluster.dir().join("ca-of-pods.crt");
+    std::fs::write(&ca, cluster.kubectl(&format!("{account}/ca.crt"))).expect("the folder is ours");
+    let curl = format!("curl -sS --cacert {} --noproxy '*'", ca.display());
     let scrape = |token: &str| {
         let url = format!("https://{}:10250/metrics/resource", node.address());
-        cluster.masters[0].sh(&format!("curl -sk --noproxy '*' --oauth2-bearer {token} {url}"))
+        cluster.masters[0].sh(&format!("{curl} --oauth2-bearer {token} {url}"))
     };
     assert_eq!(scrape("wrong").trim(), "Unauthorized");
     assert!(scrape(&token).starts_with("Forbidden (user=system:serviceaccount:default:default"));
@@ -178,6 +181,14 @@ fn a_scraper_is_admitted_by_its_token_and_its_role(cluster: &Machines, node: &Ma
         "create clusterrolebinding scrape --clusterrole=scrape --serviceaccount=default:default",
     );
     assert!(scrape(&token).contains("node_cpu_usage_seconds_total"));
+
+    // The certificate holds for the node's name too, but not for the API server's.
+    let by_name = |name: &str| {
+        let target = format!("--connect-to ::{}: https://{name}:10250/metrics", node.address());
+        cluster.masters[0].sh(&format!("{curl} {target} 2>&1 || true"))
+    };
+    assert_eq!(by_name("worker").trim(), "Unauthorized");
+    assert!(by_name("kubernetes").contains("curl: (60)"));
 }
 
 fn a_pod_certificate_is_requested_and_repeated_events_are_counted(cluster: &Machines) {

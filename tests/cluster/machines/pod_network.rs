@@ -36,7 +36,7 @@ pub(crate) struct End {
 }
 
 impl End {
-    fn of_pod(cluster: &Machines, name: &str) -> Self {
+    pub(crate) fn of_pod(cluster: &Machines, name: &str) -> Self {
         Self::of_pod_in(cluster, cluster, name)
     }
 
@@ -92,13 +92,17 @@ impl End {
     }
 }
 
-fn start_pod(cluster: &Machines, pod: &Value) -> End {
+pub(crate) fn start_pod(cluster: &Machines, pod: &Value) -> End {
     cluster.apply(&pod.to_string());
     End::of_pod(cluster, pod["metadata"]["name"].as_str().expect("a name"))
 }
 
 /// Waits until a condition of the Node has this status and reason, and returns its message.
-fn condition(cluster: &Machines, node: &Machine, [kind, status, reason]: [&str; 3]) -> String {
+pub(crate) fn condition(
+    cluster: &Machines,
+    node: &Machine,
+    [kind, status, reason]: [&str; 3],
+) -> String {
     let message = |node: &Value| {
         let mut all = node["status"]["conditions"].as_array()?.iter();
         let found =
@@ -345,7 +349,7 @@ fn down_and_the_deletion_of_a_node_leave_nothing(two: &Two<'_>) {
 }
 
 /// Where Debian's `containernetworking-plugins` are.
-const PLUGINS: &str = "/usr/lib/cni";
+pub(crate) const PLUGINS: &str = "/usr/lib/cni";
 
 #[test]
 fn cni_plugins_connect_the_pods() {
@@ -472,4 +476,64 @@ fn addresses_are_freed_after_a_restart_and_without_the_configuration(
     run(&mut node.orchestrator_command(&["down", "--grace-period=0"]));
     assert!(!is_taken(client));
     assert_eq!(node.sh("ip link show master cni0"), "");
+}
+
+/// Calico's and Cilium's default pools are not the cluster's range.
+#[test]
+fn a_plugins_own_pool_is_followed() {
+    const NAME: &str = "a_plugins_own_pool_is_followed";
+    if !tests::root(NAME) {
+        return;
+    }
+    if !Path::new(PLUGINS).join("bridge").exists() {
+        return tests::skip(NAME, "needs the package containernetworking-plugins");
+    }
+    let folders = [0, 1].map(folder_with_pool);
+    let [first, second] =
+        folders.each_ref().map(|folder| format!("--cni-conf-dir={}", folder.path().display()));
+    let programs = format!("--cni-bin-dir={PLUGINS}");
+    let cluster = &Machines::up("pool", 1, 0, &["--disable=network", &first, &programs]);
+    let master = &cluster.masters[0];
+    let node = &cluster.join("node-1", &[], &[&second, &programs]);
+    master.sh(&format!("ip route add 172.29.1.0/24 via {}", node.address()));
+    node.sh(&format!("ip route add 172.29.0.0/24 via {}", master.address()));
+
+    let web = start_pod(cluster, &Pod::manifest("web", master));
+    let client = start_pod(cluster, &Pod::manifest("client", node));
+    let service =
+        cluster.kubectl("expose pod web --port=80 --target-port=81 -o jsonpath={.spec.clusterIP}");
+    let service = (service.parse::<Ipv4Addr>().expect("an address"), 80).into();
+    let listener = web.within(|| TcpListener::bind("0.0.0.0:81")).expect("a port");
+    eventually("a pod keeps its address through a Service", || {
+        client.within(|| TcpStream::connect_timeout(&service, TIMEOUT)).ok()?;
+        (listener.accept().ok()?.1.ip() == client.address).then_some(())
+    });
+
+    let dns = cluster.kubectl("get service kube-dns -n kube-system -o jsonpath={.spec.clusterIP}");
+    let dns = (dns.parse::<Ipv4Addr>().expect("an address"), 53).into();
+    let asks = |end: End| end.within(|| TcpStream::connect_timeout(&dns, TIMEOUT)).ok();
+    eventually("pods reach the DNS server", || asks(web).and_then(|_| asks(client)));
+    let route = format!("route add {} via {}", dns.ip(), master.address());
+    run(cluster.world.command("ip").args(route.split(' ')));
+    let neighbour = End { pid: cluster.process.pid().as_raw(), ..web };
+    assert!(asks(neighbour).is_none(), "a neighbour that routes the Service's address does not");
+
+    let rules = json!([{"from": [{"podSelector": {"matchLabels": {"app": "friend"}}}]}]);
+    let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": "in"}, "spec": {"podSelector": {}, "ingress": rules}});
+    cluster.apply(&policy.to_string());
+    eventually("the policy isolates the pod", || client.echo(web, 1).err());
+    cluster.kubectl("label pod client app=friend --overwrite");
+    client.reaches(web, "once the policy admits it");
+}
+
+/// The CNI configuration of the `nth` machine.
+fn folder_with_pool(nth: u8) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().expect("a folder for the test");
+    let ipam = json!({"type": "host-local", "dataDir": folder.path(),
+        "subnet": format!("172.29.{nth}.0/24"), "routes": [{"dst": "0.0.0.0/0"}]});
+    let list = json!({"cniVersion": "1.0.0", "name": "pods",
+        "plugins": [{"type": "bridge", "isGateway": true, "ipam": ipam}]});
+    std::fs::write(folder.path().join("10-pods.conflist"), list.to_string()).expect("it is ours");
+    folder
 }

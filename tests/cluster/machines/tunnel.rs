@@ -87,7 +87,7 @@ fn a_kubelet_cannot_answer_for_another_node(cluster: &Machines, node: &Machine) 
     let patch = json!([{"op": "replace", "path": "/status/addresses", "value": address}]);
     cluster.kubectl(&format!("patch node node-2 --subresource=status --type=json -p {patch}"));
     let said = text(&cluster.try_kubectl("get --raw /api/v1/nodes/node-2/proxy/healthz"));
-    assert!(said.contains("certificate not valid for name"), "{said}");
+    assert!(said.contains("invalid peer certificate"), "{said}");
     assert!(said.contains("it has no tunnel to this master"), "{said}");
     cluster.kubectl("delete node node-2 --wait=false");
 }

@@ -9,14 +9,18 @@
 //! The nodes use the kernel's WireGuard if it has one, and `wireguard-go` otherwise.
 //! `tests/suites/kernel-wireguard` boots a kernel that has it.
 
-use std::net::UdpSocket;
+use std::io::{Write as _, read_to_string};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde_json::{Value, json};
+
+use tests::kubectl::Kubectl;
 use tests::machines::Machine;
 use tests::pod::{PAYLOAD, Pod};
 use tests::process::{Process, eventually, eventually_within};
-use tests::sockets::Connection;
+use tests::sockets::{Connection, Namespace};
 use tests::world::{assert_error, run, text};
 
 use crate::site::{DUAL_STACK, IPV6_ALONE, Site, calls_by_name, ipv6_of, join};
@@ -101,6 +105,58 @@ fn exchange_on_all(connections: &[Connection], when: &str) {
     }
 }
 
+/// The node and its pod send the payload to an Ingress and a Gateway, whose proxy is on the master.
+fn call_through_the_proxy(cluster: &Kubectl, node: &Machine, address: IpAddr, pod: &Pod) {
+    cluster.kubectl("expose pod client --name=site --port=80 --target-port=8080");
+    cluster.kubectl("create ingress site --rule=site.example/*=site:80");
+    cluster.kubectl("create ingress guarded --rule=guarded.example/*=site:80");
+    let allow = "annotate ingress guarded nginx.ingress.kubernetes.io/whitelist-source-range";
+    cluster.kubectl(&format!("{allow}={address}/{}", if address.is_ipv4() { 32 } else { 128 }));
+    for (kind, spec) in [
+        (
+            "Gateway",
+            json!({"gatewayClassName": "orchestrator",
+                "listeners": [{"name": "http", "protocol": "HTTP", "port": 8000}]}),
+        ),
+        (
+            "HTTPRoute",
+            json!({"parentRefs": [{"name": "site"}],
+                "rules": [{"backendRefs": [{"name": "site", "port": 80}]}]}),
+        ),
+    ] {
+        let object = json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": kind,
+            "metadata": {"name": "site"}, "spec": spec});
+        cluster.apply(&object.to_string());
+    }
+
+    let has_address = |service: &Value| service["spec"]["clusterIP"].is_string();
+    let service = cluster.eventually_json("service site-orchestrator", "a ClusterIP", has_address);
+    let mut targets = vec![SocketAddr::new(address, 80)];
+    for address in service["spec"]["clusterIPs"].as_array().expect("a list") {
+        let address = address.as_str().and_then(|text| text.parse().ok()).expect("an address");
+        targets.push(SocketAddr::new(address, 8000));
+    }
+
+    let await_status = |client: &Namespace, target: SocketAddr, host: &str, status: &str| {
+        let request = format!("GET / HTTP/1.0\r\nCookie: {PAYLOAD}\r\nHost: {host}\r\n\r\n");
+        eventually(&format!("{host} at {target} answers {status}"), || {
+            let mut stream = client.connect(target).ok()?;
+            stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
+            stream.write_all(request.as_bytes()).ok()?;
+            read_to_string(stream).ok().filter(|response| response.contains(&format!(" {status} ")))
+        });
+    };
+    for client in [&node.network(), &pod.network] {
+        for &target in &targets {
+            await_status(client, target, "site.example", "200");
+        }
+    }
+
+    // What the node forwards has the node's own address, and none of the pod range.
+    await_status(&pod.network, targets[0], "guarded.example", "403");
+    await_status(&node.network(), targets[0], "guarded.example", "200");
+}
+
 #[test]
 fn traffic_between_pods_is_encrypted_or_dropped() {
     let Some(site) = Site::new("wireguard::traffic_between_pods", &PROGRAMS) else { return };
@@ -112,6 +168,7 @@ fn traffic_between_pods_is_encrypted_or_dropped() {
     let pods = [Pod::start(cluster, "web", master), Pod::start(cluster, "client", node)];
     let connections = connect_all(&pods, "by WireGuard");
     assert_eq!(wg_show(master, "peers"), wg_show(node, "public-key"));
+    call_through_the_proxy(cluster, node, node.address().into(), &pods[1]);
 
     node.kill();
     exchange_on_all(&connections, "without `up`");
@@ -141,6 +198,7 @@ fn wireguard_replaces_vxlan_on_machines_with_ipv6_alone() {
     connect_all(&pods, "by WireGuard");
     let endpoints = wg_show(node, "endpoints");
     assert!(endpoints.ends_with(&format!("[{}]:51000", ipv6_of(master))), "{endpoints}");
+    call_through_the_proxy(cluster, node, ipv6_of(node), &pods[1]);
 
     node.sh(&format!("ip link delete {}", link(node)));
     connect_all(&pods, "after the link was deleted");

@@ -371,8 +371,8 @@ spec:
     let rewind = format!("rewind -n blog --to {} -y", now(cluster));
     cluster.kubectl("delete namespace blog");
     cluster.kubectl("create namespace blog");
-    let image =
-        || cluster.kubectl("-n blog get pods -o jsonpath={.items[*].spec.containers[0].image}");
+    let fields = "{.items[*].spec.containers[0].image}{.items[*].metadata.annotations.*}";
+    let image = || cluster.kubectl(&format!("-n blog get pods -o jsonpath={fields}"));
 
     assert_has(&ours(cluster, &format!("{rewind} deploy/web"), 1), &["deleted and created again"]);
     assert_has(&ours(cluster, &rewind, 0), &["/web created", "leave  image/site", "--same-team"]);

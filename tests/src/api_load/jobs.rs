@@ -1,6 +1,7 @@
 //! The requests of each job, and one turn of it on one server.
 
 use std::ops::Range;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use http::Method;
@@ -20,9 +21,19 @@ pub(super) const CLIENTS: usize = 32;
 pub(super) const CONNECTIONS: usize = 16;
 /// A prime, by which reads and patches stride through the objects.
 const STRIDE: usize = 7919;
-const POD_SPEC: &str = r#"{"containers":[{"name":"web","image":"example.test/web:v1",
-"ports":[{"containerPort":8080}],"env":[{"name":"MODE","value":"load"}],
-"resources":{"requests":{"cpu":"100m","memory":"64Mi"}}}]}"#;
+/// A pod that is stored with about 10 kB, as is that of a typical Helm chart.
+static POD_SPEC: LazyLock<String> = LazyLock::new(|| {
+    let variable = |nth| {
+        let value = format!("backend-{nth}.shop.svc.cluster.local");
+        json!({"name": format!("BACKEND_{nth}_HOST"), "value": value})
+    };
+    let container = json!({
+        "name": "web", "image": "example.test/web:v1", "ports": [{"containerPort": 8080}],
+        "env": Vec::from_iter((0..56).map(variable)),
+        "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}},
+    });
+    json!({"containers": [container]}).to_string()
+});
 
 /// What is asked. `of` is the number of objects that exist.
 #[derive(Clone, Copy, Debug)]
@@ -177,7 +188,7 @@ impl Job {
             (Method::PATCH, one(PODS, of), body)
         };
         match self {
-            Self::CreatePod => create(PODS, "Pod", "spec", POD_SPEC),
+            Self::CreatePod => create(PODS, "Pod", "spec", &POD_SPEC),
             Self::GetPod { of } => (Method::GET, one(PODS, of), String::new()),
             Self::PatchPod { of } => patch(of, "patched"),
             Self::ListPods { .. } => (Method::GET, PODS.to_owned(), String::new()),

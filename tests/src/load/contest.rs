@@ -189,16 +189,6 @@ impl Contestant {
         }
     }
 
-    /// The members that put work off until a checkpoint, the leader first.
-    pub(super) fn checkpointed(&self) -> Result<Vec<Endpoint>, Failure> {
-        match &self.running {
-            Running::Store(store) if self.who == Who::Ours => {
-                store.servers.chunks(1).map(members::endpoint).collect()
-            }
-            _ => Ok(Vec::new()),
-        }
-    }
-
     fn processes(&self) -> Vec<&Process> {
         match &self.running {
             Running::Store(store) => store.servers.iter().map(|server| &server.process).collect(),
@@ -231,7 +221,7 @@ impl Contestant {
 
 /// Waits until the processes are idle, a minute at most, and returns how long that took.
 pub(super) fn rest(subject: &Subject) -> Duration {
-    /// Longer than the store is idle before it begins its last checkpoint.
+    /// Longer than an idle store waits before it writes a memtable, unless that is nearly empty.
     const QUIET: Duration = Duration::from_millis(2500);
     let began = Instant::now();
     loop {

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use nix::unistd::Pid;
 
-use super::checkpoint;
 use super::client::{Client, KeyLoad};
-use super::contest::{Route, Who};
+use super::contest::{Route, Who, rest};
 use super::disturb::{Disturbance, disturb};
 use super::drive::{Shape, Tally, drive};
 use super::endpoint::Endpoint;
@@ -98,9 +97,8 @@ pub struct Target {
 pub struct Method {
     /// Who sends the requests.
     pub client: Client,
-    /// The members that a job which writes makes checkpoint at its end. That compacts their oldest
-    /// revisions.
-    pub checkpointed: Vec<Endpoint>,
+    /// Whether a job that writes is charged all that the server does until it is quiet again.
+    pub waits_until_quiet: bool,
 }
 
 impl Job {
@@ -179,7 +177,7 @@ pub async fn run_with(
         Kind::Sustained => fill(endpoint, ADDED, keys.saturating_mul(4), value_size, shape).await?,
         Kind::Keys(KvRequest::Delete) => {
             let keys = DOOMED_MAX.min(keys);
-            prepare(endpoint, DOOMED, keys, value_size, method).await?;
+            prepare(endpoint, DOOMED, keys, value_size, subject, method).await?;
             let load = KeyLoad { keys, ..KeyLoad::new(KvRequest::Delete, shape, setting) };
             method.client.drive(endpoint, load, start).await?
         }
@@ -196,7 +194,8 @@ pub async fn run_with(
         Kind::Grant => drive(endpoint, shape, |_| Grants::new()).await?,
         Kind::KeepAlive => keep_alive(endpoint, job.clients, job.connections, time).await?,
         Kind::Kubernetes => {
-            prepare(endpoint, kube::PREFIX, kube::OBJECTS, kube::OBJECT_BYTES, method).await?;
+            prepare(endpoint, kube::PREFIX, kube::OBJECTS, kube::OBJECT_BYTES, subject, method)
+                .await?;
             start();
             let kube::Kubernetes { updates, pages, events } =
                 kube::kubernetes(endpoint, time).await?;
@@ -217,11 +216,12 @@ pub async fn run_with(
             return Err(Failure::Endpoint(why.to_owned()));
         }
     };
-    let mut figures = Figures { note, ..watch.stop(&tally) };
-    if job.writes() {
-        figures = checkpoint::charge(&method.checkpointed, subject, &tally, figures).await?;
-    }
-    rows.insert(0, (suffix, figures));
+    let figures = if job.writes() && method.waits_until_quiet {
+        watch.stop_when_quiet(&tally)
+    } else {
+        watch.stop(&tally)
+    };
+    rows.insert(0, (suffix, Figures { note, ..figures }));
     Ok(rows)
 }
 
@@ -240,10 +240,14 @@ async fn prepare(
     prefix: &str,
     keys: u64,
     value_size: usize,
+    subject: &Subject,
     method: &Method,
 ) -> Result<(), Failure> {
     fill(endpoint, prefix, keys, value_size, FILLERS).await?;
-    checkpoint::all(&method.checkpointed).await
+    if method.waits_until_quiet {
+        rest(subject);
+    }
+    Ok(())
 }
 
 /// Who fills what a job needs before it is measured.
@@ -296,6 +300,13 @@ pub(super) struct Stopwatch {
 impl Stopwatch {
     pub(super) fn new(subject: &Subject) -> Self {
         Self { subject: subject.clone(), before: Reading::now(subject) }
+    }
+
+    /// Also counts the work that the server has put off. Resident memory stays that under the load.
+    pub(super) fn stop_when_quiet(self, tally: &Tally) -> Figures {
+        let resident = self.subject.pids.iter().map(|pid| meter::resident(*pid) as f64).sum();
+        rest(&self.subject);
+        Figures { resident, ..self.stop(tally) }
     }
 
     pub(super) fn stop(self, tally: &Tally) -> Figures {

@@ -5,9 +5,9 @@
 //! - [`drive`]: closed and open loops; [`work`]: requests written from templates.
 //! - [`client`], `go`: the same requests through etcd's official Go client.
 //! - [`fan`], [`keepalive`], [`kube`], [`disturb`]: loads with a shape of their own.
-//! - [`job`], [`list`]: one measurement, and all of them; `checkpoint`: the work that one leaves behind.
+//! - [`job`], [`list`]: one measurement, and all of them.
 //! - [`members`], [`outage`]: a cluster, and the jobs that kill its members.
-//! - [`large`]: the upkeep of a large database.
+//! - [`large`]: the upkeep of a large database; [`scatter`]: sustained writes to one.
 //! - [`contest`], [`meter`], [`table`]: who is compared, what they used, what is printed.
 //! - [`limit`]: the server that stores nothing; `limit_log`: its file and its followers.
 //! - [`api_limit`]: the API server that answers with constant bytes.
@@ -27,10 +27,10 @@ pub mod kube;
 pub mod disturb;
 pub mod meter;
 pub mod job;
-mod checkpoint;
 pub mod members;
 pub mod outage;
 pub mod large;
+pub mod scatter;
 pub mod list;
 pub mod contest;
 pub mod table;
@@ -111,16 +111,15 @@ impl Contest<'_> {
                     for (name, outcome) in one(job, client, contestant, setting) {
                         table.report(&name, contestant.name, outcome);
                     }
-                    if job.kind == Kind::Fill && setting.keys >= 100_000 {
-                        let rested = contestant.rest().as_secs_f64();
-                        eprintln!("{} is idle {rested:.1} s after the fill", contestant.name);
-                    }
                     contestant.freeze();
                 }
             }
         }
     }
 }
+
+/// A run with fewer keys is a smoke test, and does not wait for servers to become quiet.
+const RESTED_KEYS_MIN: u64 = 100_000;
 
 /// One job on one contestant: a row, or several.
 fn one(
@@ -132,7 +131,11 @@ fn one(
     let rows = async {
         let endpoint = contestant.endpoint(job.route).await?;
         let target = Target { endpoint, subject: contestant.subject() };
-        let method = Method { client, checkpointed: contestant.checkpointed()? };
+        let method = Method {
+            client,
+            waits_until_quiet: contestant.who != contest::Who::Limit
+                && setting.keys >= RESTED_KEYS_MIN,
+        };
         match job.kind {
             Kind::Outage(Outage::Follower) => {
                 outage::follower(job, contestant, setting, client).await

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use super::checkpoint;
 use super::client::{Client, KeyLoad};
 use super::contest::Contestant;
 use super::drive::{Shape, Tally};
@@ -45,12 +44,9 @@ pub(super) async fn follower(
     setting: Setting,
     client: Client,
 ) -> Result<Vec<(&'static str, Figures)>, Failure> {
-    let all = contestant.checkpointed()?;
     let servers = &mut contestant.members(3)?.servers;
     let (leader, follower) =
         (members::endpoint(&servers[..1])?, members::endpoint(&servers[1..2])?);
-    let mut others = all.clone();
-    others.retain(|member| member.authority() != follower.authority());
     let load = KeyLoad::new(KvRequest::Put, job.shape(setting), setting);
 
     servers[1].process.kill();
@@ -58,7 +54,7 @@ pub(super) async fn follower(
     let down = async {
         let watch = Stopwatch::new(&subject);
         let tally = client.drive(&leader, load, || ()).await?;
-        checkpoint::charge(&others, &subject, &tally, watch.stop(&tally)).await
+        Ok::<_, Failure>(watch.stop_when_quiet(&tally))
     };
     let down = down.await;
 
@@ -69,8 +65,7 @@ pub(super) async fn follower(
     // CPU and bytes include all of the catching up, also where it outlasts the puts.
     let (tally, took) = tokio::try_join!(client.drive(&leader, load, || ()), caught_up)?;
     let note = format!("has caught up after {:.1} s", took.as_secs_f64());
-    let figures = Figures { note, ..watch.stop(&tally) };
-    let figures = checkpoint::charge(&all, &subject, &tally, figures).await?;
+    let figures = Figures { note, ..watch.stop_when_quiet(&tally) };
     Ok(vec![("is down", down?), ("catches up", figures)])
 }
 
@@ -101,7 +96,7 @@ async fn boot(
     let figures = Stopwatch { before: Reading::newborn(&subject), subject }.stop(&tally);
     // The next job is not to pay for these puts.
     contestant.members(1)?.settle().await?;
-    checkpoint::all(&contestant.checkpointed()?).await?;
+    contestant.rest();
     Ok(Figures { note: "first linearizable answer".to_owned(), ..figures })
 }
 

@@ -3,6 +3,8 @@
 //! Keys are `load/` and twelve digits, so that a key is a number, a range of rows is a pair of
 //! numbers, and nothing is formatted or encoded while the clock runs.
 
+use std::ops::Range;
+
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request as Op;
@@ -37,6 +39,8 @@ pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub struct Template {
     bytes: Vec<u8>,
     places: Vec<usize>,
+    /// The parts that get random bytes.
+    values: Vec<Range<usize>>,
 }
 
 impl Template {
@@ -45,18 +49,37 @@ impl Template {
         let bytes = message.encode_to_vec();
         let is_place = |at: &usize| bytes[*at..].starts_with(DIGITS);
         let places = (0..bytes.len()).filter(is_place).collect();
-        Self { bytes, places }
+        Self { bytes, places, values: Vec::new() }
+    }
+
+    /// Replaces each [`value`] of this size by new random bytes, so that compression gains nothing.
+    /// Short ones cannot be told from the rest of the message, and stay.
+    pub(super) fn with_random_values(mut self, size: usize) -> Self {
+        const SIZE_MIN: usize = 16;
+        let (value, mut at) = (value(size), 0);
+        while size >= SIZE_MIN && at < self.bytes.len() {
+            if self.bytes[at..].starts_with(&value) {
+                self.values.push(at..at + size);
+                at += size;
+            } else {
+                at += 1;
+            }
+        }
+        self
     }
 
     /// A key by itself.
     pub fn key(prefix: &str) -> Self {
-        Self { bytes: blank(prefix).to_vec(), places: vec![prefix.len()] }
+        Self { bytes: blank(prefix).to_vec(), places: vec![prefix.len()], values: Vec::new() }
     }
 
     /// The message with these numbers, in order; the last stands for all that follow.
     pub fn write(&self, out: &mut Vec<u8>, numbers: &[u64]) {
         let from = out.len();
         out.extend_from_slice(&self.bytes);
+        for value in &self.values {
+            rand::fill(&mut out[from..][value.clone()]);
+        }
         for (nth, place) in self.places.iter().enumerate() {
             let mut number = numbers[nth.min(numbers.len() - 1)];
             for digit in out[from + place..][..DIGITS.len()].iter_mut().rev() {
@@ -72,7 +95,7 @@ pub fn blank(prefix: &str) -> bytes::Bytes {
     [prefix.as_bytes(), DIGITS].concat().into()
 }
 
-/// A value of this size that does not compress to nothing.
+/// A value of this size, always the same.
 pub fn value(size: usize) -> bytes::Bytes {
     (0..size).map(|n| b'a' + u8::try_from(n * n % 23).expect("below 23")).collect::<Vec<_>>().into()
 }
@@ -148,14 +171,14 @@ impl Keys {
                 key: blank(DOOMED),
                 ..pb::DeleteRangeRequest::default()
             }),
-            KvRequest::Txn => Template::new(&txn(put.clone())),
+            KvRequest::Txn => Template::new(&txn(put.clone())).with_random_values(value_size),
             _ => Template::new(&range(ask)),
         };
         Self {
             ask,
             keys: keys.max(1),
             random: StdRng::seed_from_u64(nth as u64),
-            put: Template::new(&put),
+            put: Template::new(&put).with_random_values(value_size),
             read,
             next: nth as u64,
             step: of as u64,
@@ -285,7 +308,7 @@ impl Fill {
             ..pb::TxnRequest::default()
         };
         let (next, step) = (nth as u64 * FILL_BATCH, of as u64 * FILL_BATCH);
-        Self { template: Template::new(&txn), next, step, keys }
+        Self { template: Template::new(&txn).with_random_values(value_size), next, step, keys }
     }
 }
 

@@ -2,7 +2,7 @@
 //! said to values that cannot be.
 //!
 //! `--version` ends both programs once the flags are read, so nothing starts here. What each flag
-//! does, and that none is ignored without a word, is tested where they are read (`store/src/config`).
+//! does, and that none is ignored without a word, is tested where they are read (`store/crates/config/src`).
 
 use std::collections::BTreeSet;
 use std::path::Path;

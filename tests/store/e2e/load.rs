@@ -100,10 +100,10 @@ fn load_measures_upkeep_beside_a_baseline() {
     assert!(ratios.contains("| defragment |"), "{printed}");
 }
 
-/// Goal: the Go client runs a job on three members, and the job is charged its checkpoint.
+/// Goal: the Go client runs a job on three members.
 #[test]
 #[ignore = "suite tools"]
-fn load_drives_the_go_client_to_a_checkpoint() {
+fn load_drives_the_go_client() {
     if tests::tools::theirs("go-load").is_none() {
         return tests::skip("load", "needs go-load");
     }
@@ -112,7 +112,6 @@ fn load_drives_the_go_client_to_a_checkpoint() {
     command.args(["--rounds=1", "--seconds=1", "--keys=200", "--clients=3"]);
     let printed = tests::world::run(&mut command);
     let row = printed.lines().find(|line| line.starts_with("| mixed, Go client | ours"));
-    let row = row.filter(|row| row.contains("last checkpoint"));
     let rate = row.and_then(|row| row.split('|').nth(3)?.trim().parse::<u64>().ok());
     assert!(rate.is_some(), "{printed}");
 }

@@ -67,14 +67,17 @@ fn the_check_names_all_obstacles_at_once() {
     tools.ctl(&etcd, &["defrag"]);
     let said = good(&mut beside(&etcd, "check"));
     assert!(said.contains("pause") && said.contains("nothing stops"), "{said}");
+    assert_eq!(fs::read_dir(data.join("member")).expect("etcd's").count(), 2, "nothing is left");
+    tools.ctl(&etcd, &["put", "large", &"v".repeat(2000)]);
 
     let url = format!("--peer-urls=http://127.0.0.1:{}", free_port());
     tools.ctl(&etcd, &["member", "add", "second", "--learner", &url]);
     tools.ctl(&etcd, &["defrag"]);
-    let flags = ["--no-such", "1", "--data-dir", path(&data), "--nor-this"];
+    let flags =
+        ["--no-such", "1", "--data-dir", path(&data), "--nor-this", "--quota-backend-bytes=1000"];
     let output = run(store(&["move", "check", "--"]).args(flags));
     assert_eq!(output.status.code(), Some(1));
-    for obstacle in ["-no-such", "-nor-this", "with a learner", "does not answer"] {
+    for obstacle in ["-no-such", "-nor-this", "with a learner", "raise --quota-backend-bytes"] {
         assert!(text(&output).contains(obstacle), "{obstacle}: {}", text(&output));
     }
 }
@@ -251,11 +254,6 @@ fn a_member_that_stopped_early_fetches_the_last_writes() {
     members.sort_by_cached_key(|member| is_leader(&tools, member));
     tools.ctl(&members[0], &["put", "early", "1"]);
     good(&mut beside(&members[0], "prepare"));
-
-    // A follower that has lost an election has voted for itself, and would not ask.
-    let successor = status(&tools, &members[1])["header"]["member_id"].as_u64().expect("an id");
-    tools.ctl(&members[2], &["move-leader", &format!("{successor:x}")]);
-    tools.ctl(&members[0], &["put", "early", "2"]);
     members[0].process.stop();
     for nth in 0..21 {
         tools.ctl(&members[1], &["put", "late", &nth.to_string()]);
@@ -266,11 +264,100 @@ fn a_member_that_stopped_early_fetches_the_last_writes() {
     members[1].process.stop();
 
     switch(&mut members);
-    assert!(members[1].process.output().contains("sending etcd's last writes"));
-    assert!(members[0].process.output().contains("added etcd's last writes"));
     for member in &members {
         assert_eq!(contents(&tools, member, now, &[]), expected);
     }
+    assert!(!members[0].process.output().contains("installed the snapshot"));
+}
+
+#[test]
+fn a_killed_cluster_loses_no_write() {
+    let Some(tools) = Tools::find("moving::a_killed_cluster_loses_no_write") else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    // Only a delete, a defragmentation or a stop makes etcd commit its database.
+    let etcd = Program::Peer(tools.etcd.clone());
+    let mut members = Server::start_cluster(&etcd, dir.path(), 3, &["--backend-batch-interval=1h"]);
+    tools.ctl(&members[0], &["put", "committed", "1"]);
+    for member in &members {
+        tools.ctl(member, &["get", "committed"]);
+        tools.ctl(member, &["defrag"]);
+    }
+    let granted = json(&tools.ctl(&members[1], &["lease", "grant", "600", "-w", "json"]));
+    let lease = format!("--lease={:x}", granted["ID"].as_i64().expect("an id"));
+    tools.ctl(&members[2], &["put", "logged", "2", &lease]);
+    let expected = tools.ctl(&members[2], &["get", "--prefix", "", "-w", "json"]);
+    members.iter_mut().for_each(|member| member.process.kill());
+
+    switch(&mut members);
+    for member in &members {
+        let found = tools.ctl(member, &["get", "--prefix", "", "-w", "json"]);
+        assert_eq!(json(&found)["kvs"], json(&expected)["kvs"]);
+    }
+}
+
+#[test]
+fn etcds_log_is_not_applied_to_restored_data() {
+    let Some(tools) = Tools::find("moving::etcds_log_is_not_applied_to_restored_data") else {
+        return;
+    };
+    let dir = tempfile::tempdir().expect("a directory");
+    let [data, wal, backup] = ["data", "wal", "backup"].map(|name| dir.path().join(name));
+    let etcd = Program::Peer(tools.etcd.clone());
+    let mut server = Server::start(etcd, &data, &["--wal-dir", path(&wal)]);
+    tools.ctl(&server, &["put", "key", "saved"]);
+    tools.ctl(&server, &["snapshot", "save", path(&backup)]);
+    tools.ctl(&server, &["put", "key", "discarded"]);
+    let list = tools.ctl(&server, &["member", "list"]);
+    server.process.stop();
+
+    // The columns are id, status, name and peer URL. The restore gives the same ids.
+    let row = Vec::from_iter(list.split(", "));
+    fs::remove_dir_all(&data).expect("it is stopped");
+    let mut restore = store(&["snapshot", "restore", path(&backup), "--data-dir", path(&data)]);
+    restore.args(["--name", row[2], "--initial-advertise-peer-urls", row[3]]);
+    good(restore.args(["--initial-cluster", &row[2..4].join("=")]));
+    switch(std::slice::from_mut(&mut server));
+    assert_eq!(tools.ctl(&server, &["get", "key"]), "key\nsaved\n");
+}
+
+#[test]
+fn etcd_starts_again_until_all_members_have_converted() {
+    let test = "moving::etcd_starts_again_until_all_members_have_converted";
+    let Some(tools) = Tools::find(test) else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut members = start_three(&tools, dir.path());
+    tools.ctl(&members[0], &["put", "before", "1"]);
+    for member in &mut *members {
+        member.process.stop();
+    }
+
+    // The third machine is lost.
+    let survivors = &mut members[..2];
+    survivors.iter_mut().for_each(|member| member.start_as(Program::Ours));
+    for member in &mut *survivors {
+        member.process.wait_for("`etcdctl member remove` it", 0);
+    }
+    for member in &mut *survivors {
+        member.process.stop();
+        member.start_as(Program::Peer(tools.etcd.clone()));
+    }
+    let ctl = |args: &[&str]| {
+        let mut command = Command::new(&tools.etcdctl);
+        run(command.arg(format!("--endpoints={}", survivors[0].endpoint)).args(args))
+    };
+    eventually("etcd serves", || ctl(&["put", "between", "2"]).status.success().then_some(()));
+    let list = tools.ctl(&survivors[0], &["member", "list"]);
+    let lost = list.lines().find(|row| row.contains(", m2,")).and_then(|row| row.split(',').next());
+    tools.ctl(&survivors[0], &["member", "remove", lost.expect("it is listed")]);
+    tools.ctl(&survivors[1], &["put", "last", "3"]);
+    tools.ctl(&survivors[0], &["get", "last"]);
+    for member in &mut *survivors {
+        member.process.stop();
+    }
+
+    switch(survivors);
+    let expected = "before\n1\nbetween\n2\nlast\n3\n";
+    assert_eq!(tools.ctl(&survivors[0], &["get", "--prefix", ""]), expected);
 }
 
 #[test]
@@ -301,7 +388,7 @@ fn the_deferred_corruption_check_raises_the_alarm() {
     let Some(tools) = Tools::find(test) else { return };
     let dir = tempfile::tempdir().expect("a directory");
     let etcd = Program::Peer(tools.etcd.clone());
-    let mut members = Server::start_cluster(&etcd, dir.path(), 3, &[CORRUPTION_CHECK]);
+    let mut members = Server::start_cluster(&etcd, dir.path(), 3, &[]);
     let damaged = status(&tools, &members[0])["header"]["member_id"].take();
     tools.ctl(&members[0], &["put", "key", VALUE]);
 

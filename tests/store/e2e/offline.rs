@@ -29,6 +29,28 @@ fn refused(args: &[&str]) -> (i32, String) {
     (output.status.code().expect("it ends by itself"), text(&output))
 }
 
+/// Goal: a tool does not take what it cannot read for missing. Not even root can read a link to
+/// itself.
+#[test]
+fn unreadable_data_are_named_and_left_alone() {
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let data = dir.path().join("data");
+    Server::start(Program::Ours, &data, &[]).process.stop();
+    let file = dir.path().join("backup.db");
+    good(&mut store(&["export", path(&file), "--data-dir", path(&data)]));
+    let unreadable = dir.path().join("unreadable");
+    std::os::unix::fs::symlink(&unreadable, &unreadable).expect("a link");
+
+    for command in [
+        &["verify", "--data-dir", path(&unreadable)][..],
+        &["repair", "--data-dir", path(&data), "--wal-dir", path(&unreadable)],
+        &["snapshot", "restore", path(&file), "--data-dir", path(&unreadable)],
+    ] {
+        let (_, said) = refused(command);
+        assert!(said.contains("unreadable") && said.contains("symbolic links"), "{said}");
+    }
+}
+
 fn revision(tools: &Tools, server: &Server) -> i64 {
     let status = json(&tools.ctl(server, &["endpoint", "status", "-w", "json"]));
     status[0]["Status"]["header"]["revision"].as_i64().expect("a number")
@@ -177,20 +199,27 @@ fn etcds_data_directory_is_taken_over() {
     assert_eq!(ids(&tools, &ours), who, "clients go on with the cluster they know");
     drop(ours);
 
-    // Killed, its database lacks what its log holds, and only etcd can apply that.
-    let again = dir.path().join("again");
-    let import = ["import", path(&theirs), "--data-dir", path(&again)];
-    let told = (0..5).find_map(|_| {
-        etcd.restart();
-        tools.ctl(&etcd, &["put", "last", "words"]);
-        etcd.process.kill();
-        let (code, said) = refused(&import);
-        let _ = fs::remove_dir_all(&again);
-        (code != 0).then_some((code, said))
-    });
-    let (code, said) = told.expect("its database commits ten times a second at most");
-    assert!(code == 1 && said.contains("etcdctl snapshot save"), "{said}");
-    assert!(!again.exists(), "a refused import leaves nothing behind");
+    // Killed, its database lacks what its log holds.
+    let flags = ["--backend-batch-interval=1h"];
+    let mut etcd =
+        Server::start(Program::Peer(tools.etcd.clone()), &dir.path().join("killed"), &flags);
+    tools.ctl(&etcd, &["put", "last", "words"]);
+    etcd.process.kill();
+    let [killed, again, none] = ["killed", "again", "none"].map(|name| dir.path().join(name));
+    good(&mut store(&["import", path(&killed), "--data-dir", path(&again)]));
+    let ours = Server::start(Program::Ours, &again, &[]);
+    assert_eq!(tools.ctl(&ours, &["get", "last"]), "last\nwords\n");
+
+    // Only etcd can apply a change of roles. It commits that at once, so its database is put back.
+    let database = killed.join("member/snap/db");
+    let older = fs::read(&database).expect("etcd's");
+    etcd.restart();
+    tools.ctl(&etcd, &["role", "add", "late"]);
+    etcd.process.kill();
+    fs::write(&database, older).expect("room");
+    let (code, said) = refused(&["import", path(&killed), "--data-dir", path(&none)]);
+    assert!(code == 1 && said.contains("write any key"), "{said}");
+    assert!(!none.exists(), "a refused import leaves nothing behind");
 }
 
 #[test]
@@ -418,4 +447,24 @@ fn a_damaged_log_is_cut_only_on_demand() {
     ours.process.signal(Signal::SIGTERM);
     // As etcd it dies by the signal that stopped it.
     assert_eq!(ours.process.wait().signal(), Some(Signal::SIGTERM as i32));
+}
+
+#[test]
+fn a_restore_may_be_repeated_only_with_the_same_token() {
+    let test = "offline::a_restore_may_be_repeated_only_with_the_same_token";
+    let Some(tools) = Tools::find(test) else { return };
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let [backup, data] = ["backup", "data"].map(|name| dir.path().join(name));
+    let server = Server::start(Program::Ours, &dir.path().join("first"), &[]);
+    tools.ctl(&server, &["snapshot", "save", path(&backup)]);
+
+    let restore = |token| {
+        let command = ["snapshot", "restore", path(&backup), "--data-dir", path(&data)];
+        refused(&[&command[..], &["--skip-if-restored", "--initial-cluster-token", token]].concat())
+    };
+    assert_eq!(restore("one").0, 0);
+    let (code, said) = restore("one");
+    assert!(code == 0 && said.contains("is restored already"), "{said}");
+    let (code, said) = restore("another");
+    assert!(code == 1 && said.contains("not empty"), "{said}");
 }

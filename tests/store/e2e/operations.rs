@@ -293,6 +293,8 @@ fn versions_are_told_in_the_callers_format() {
     assert!(commit.len() >= 8 && commit.chars().all(|c| c.is_ascii_hexdigit()), "{own}");
     assert!(as_etcd.contains(commit), "{as_etcd}");
     let help = fine(&Command::new(tools::ours("store")).arg("-h").output().expect("run"));
+    assert!(help.lines().count() <= 24 && help.contains("--listen-client-urls URLS"), "{help}");
+    let help = fine(&Command::new(tools::ours("store")).arg("--help").output().expect("run"));
     assert!(help.contains("--listen-client-urls 'http://localhost:2379'"), "{help}");
 }
 

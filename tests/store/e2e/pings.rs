@@ -1,7 +1,7 @@
 //! Clients that ping too often: the rule of `--grpc-keepalive-min-time`, over real connections.
 //!
 //! `TESTS_PEER=etcd-3.7` plays the same against etcd. The rule itself, case by case, is tested
-//! beside it (`store/src/pings`).
+//! beside it (`store/crates/server/src/pings`).
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

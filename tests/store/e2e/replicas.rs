@@ -148,3 +148,56 @@ fn a_killed_leader_takes_nothing_with_it() {
         assert_eq!(ended, Some(Signal::SIGTERM as i32), "{}", replica.process.output());
     }
 }
+
+/// Stops a member, flips a bit in the middle of its newest history file, and starts it again.
+fn flip_bit(replica: &mut Replica) {
+    replica.process.stop();
+    let database = replica.log.with_extension("").join("member/db");
+    let files = std::fs::read_dir(database).expect("is there").flatten().map(|file| file.path());
+    let newest = files.filter(|path| path.extension() == Some("history".as_ref())).max();
+    let path = newest.expect("a stop writes the history");
+    let mut bytes = std::fs::read(&path).expect("is ours");
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(path, bytes).expect("is ours");
+    replica.start_again();
+}
+
+/// Goal: a member whose file is damaged gets new files by itself, and stays the same member. Method:
+/// a read finds the damage of one member, and a write that needs the value finds that of another.
+#[test]
+fn a_damaged_member_repairs_itself() {
+    const REPAIRED: &str = "replaced this member's damaged files";
+    if tools::theirs("etcdctl-3.7").is_none() {
+        return tests::skip("replicas", "needs etcdctl 3.7");
+    }
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let mut replicas = start_three(dir.path());
+    let endpoints: Vec<String> = replicas.iter().map(|replica| replica.endpoint.clone()).collect();
+    let (all, value) = (endpoints.join(","), "long enough for the history alone ".repeat(4));
+    let serves_value = |endpoint: &str| {
+        let read = eventually("the key is read", || ctl(endpoint, &["get", "key"]));
+        assert_eq!(read, format!("key\n{value}\n"));
+    };
+    eventually("the cluster takes a write", || ctl(&all, &["put", "key", &value]));
+    endpoints.iter().for_each(|endpoint| serves_value(endpoint));
+    let members = ctl(&all, &["member", "list"]).expect("they are listed");
+
+    flip_bit(&mut replicas[0]);
+    serves_value(&endpoints[0]);
+    assert!(replicas[0].process.output().contains(REPAIRED));
+
+    flip_bit(&mut replicas[1]);
+    eventually("it is back", || ctl(&endpoints[1], &["get", "other"]));
+    // Keeping the value means reading it.
+    eventually("the write is taken", || ctl(&endpoints[2], &["put", "key", "--ignore-value"]));
+    replicas[1].process.wait_for("the store cannot go on with these files", 0);
+    serves_value(&endpoints[1]);
+    assert!(replicas[1].process.output().contains(REPAIRED));
+
+    assert_eq!(ctl(&all, &["member", "list"]), Some(members));
+    assert!(ctl(&all, &["endpoint", "health"]).is_some());
+    let hashes = ctl(&all, &["endpoint", "hashkv", "-w", "fields"]).expect("all answer");
+    let hashes = field(&hashes, "Hash");
+    assert_eq!(hashes, [hashes[0].as_str(); 3]);
+}

@@ -254,3 +254,40 @@ async fn calls_beyond_all_bounds_are_refused() {
     drop(socket);
     stays_small(&server, &mut kv, before).await;
 }
+
+/// Goal: a snapshot whose client takes nothing cannot fill the disk. While the client holds it, no
+/// page of the index is used again. Method: long keys, which the index has.
+#[tokio::test]
+async fn a_snapshot_that_is_not_taken_ends_before_the_disk_fills() {
+    const KEYS: usize = 16;
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let (server, mut kv) = serve(&dir).await;
+    let mut overwrite_and_compact = async || {
+        let mut revision = 0;
+        for key in 0..KEYS {
+            let key = format!("{key}{}", "k".repeat(VALUE)).into();
+            let put = kv.put(pb::PutRequest { key, ..Default::default() }).await;
+            revision = put.unwrap().into_inner().header.unwrap().revision;
+        }
+        kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+    };
+    overwrite_and_compact().await;
+
+    let mut maintenance = pb::maintenance_client::MaintenanceClient::new(connect(&server).await);
+    let mut blobs = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+    blobs.message().await.unwrap().unwrap();
+    let mut written = 0;
+    while !server.process.output().contains("ended a snapshot") {
+        assert!(written < 600 << 20, "the client still holds its snapshot");
+        overwrite_and_compact().await;
+        written += KEYS * VALUE;
+    }
+
+    let error = loop {
+        match blobs.message().await {
+            Ok(blob) => assert!(blob.is_some(), "the snapshot looks complete"),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error.code(), tonic::Code::ResourceExhausted, "{error}");
+}

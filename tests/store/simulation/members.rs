@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
@@ -16,6 +17,7 @@ use tests::jepsen::cluster::Cluster;
 use tests::jepsen::delay::Delays;
 use tests::jepsen::network::Loss;
 use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
 use crate::disk::Slow;
 use crate::network::{Network, OWN};
@@ -24,6 +26,8 @@ use crate::scheduler::{self, random};
 pub(crate) struct Members {
     machines: Vec<Mutex<Machine>>,
     listed: Mutex<Vec<usize>>,
+    /// The member whose bits are flipped.
+    rotting: Mutex<Option<usize>>,
     network: Network,
     program: Arc<dyn Program>,
 }
@@ -111,7 +115,8 @@ impl Members {
     ) -> Self {
         let machines = (0..count).map(|_| Mutex::new(Machine::new(true))).collect();
         let listed = Mutex::new((1..=count).collect());
-        let members = Self { machines, listed, network: network(), program };
+        let members =
+            Self { machines, listed, rotting: Mutex::default(), network: network(), program };
         (1..=count).for_each(|member| members.launch(member));
         members
     }
@@ -119,6 +124,30 @@ impl Members {
     /// Makes each sync of a member's database take so much longer.
     pub(crate) fn slow_database(&self, member: usize, millis: u64) {
         self.machine(member).disks[1].slow_down(millis);
+    }
+
+    /// Makes the first read of each page of the databases take so long.
+    pub(crate) fn slow_reads(&self, miss: Duration) {
+        for machine in &self.machines {
+            machine.lock().unwrap().disks[1].drop_page_cache(miss);
+        }
+    }
+
+    /// Flips a bit in a member's history now and then, and heals those that are left in the end.
+    pub(crate) async fn rot(&self, member: usize, lasts: Duration) {
+        *self.rotting.lock().unwrap() = Some(member);
+        let end = Instant::now() + lasts;
+        while Instant::now() < end {
+            sleep(Duration::from_millis(random(|random| random.random_range(100..2000)))).await;
+            self.machine(member).disks[1].flip_bit();
+        }
+        self.machine(member).disks[1].heal();
+    }
+
+    /// Whether a member may end for this reason.
+    fn is_excused(&self, member: usize, reason: &str) -> bool {
+        let is_of_rot = reason == Node::REPAIR || reason.contains(".history has a damaged block");
+        is_of_rot && *self.rotting.lock().unwrap() == Some(member)
     }
 
     fn machine(&self, member: usize) -> MutexGuard<'_, Machine> {
@@ -149,11 +178,13 @@ impl Members {
     }
 }
 
-/// So small that a run of some hundred writes sees many spills, checkpoints and steps of compaction.
+/// So small that a run of some hundred writes sees many checkpoints, files, merges and steps of compaction.
 fn shrink(engine: &mut EngineConfig) {
     random(|random| {
         engine.memtable_bytes = 4096 << random.random_range(0..5);
         engine.run.versions = 16 << random.random_range(0..5);
+        engine.run.bytes = 8192 << random.random_range(0..5);
+        engine.age = Duration::from_secs(random.random_range(1..20));
         engine.compact_slice = random.random_range(20..200);
         engine.bucket_keys = random.random_range(4..64);
     });
@@ -248,7 +279,7 @@ impl Cluster for Members {
             let running = self.machine(member).running.take_if(|one| one.main.is_finished())?;
             let reason = running.main.join().expect("a panic ends the simulation");
             self.kill(member);
-            Some((member, reason))
+            Some((member, reason.filter(|reason| !self.is_excused(member, reason))))
         };
         (1..=self.count()).filter_map(ended).collect()
     }

@@ -43,11 +43,28 @@ pub(crate) fn draw(seed: u64) -> Options {
     }
 }
 
+/// The member whose bits are flipped, if there is one. It must never be left alone.
+fn rotting_member(options: &Options) -> Option<usize> {
+    let has_peers = options.members > 2 && !options.faults.contains(&Kind::Resize);
+    let nth = usize::try_from(options.seed / 2).unwrap() % options.members;
+    (has_peers && options.seed % 2 == 1).then_some(nth + 1)
+}
+
 /// Runs it and says what was wrong, a line for each thing.
 pub(crate) fn simulate(options: &Options) -> Vec<String> {
     let is_wide = options.seed % 13 == 12;
     let (outcome, schedule) = on_scheduler(options.seed, options.members, async || {
-        run::run_on(options, Arc::new(Members::start(options.members, is_wide))).await
+        let members = Members::start(options.members, is_wide);
+        if options.seed % 3 == 1 {
+            members.slow_reads(Duration::from_millis(2));
+        }
+        let members = Arc::new(members);
+        let rot = async {
+            if let Some(member) = rotting_member(options) {
+                members.rot(member, options.time * 2 / 3).await;
+            }
+        };
+        tokio::join!(run::run_on(options, members.clone()), rot).0
     });
     std::fs::write("schedule", format!("{schedule:016x}\n")).unwrap();
     let history = History::read(&run::history_in(&options.dir)).unwrap();

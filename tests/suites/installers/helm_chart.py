@@ -131,7 +131,7 @@ def recover(release: Release, checker: Checker) -> None:
     until("the backup", lambda: max(map(saved_revision, release.addresses())) >= revision)
     release.lose_volumes(0, 1, 2)
     # The survivor has begun a second timeline.
-    backups = Path(release.cluster.home).glob("data/**/db/2*Z-*")
+    backups = Path(release.cluster.home).glob("data/storage/*_default_backup/db/2*Z-*")
     timeline = max(path.name for path in backups)
     release.upgrade(f"recover.fromBackup=true,recover.restoreArgs={{--timeline={timeline}}}")
     release.upgrade("recover.fromBackup=false")

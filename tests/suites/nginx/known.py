@@ -1,4 +1,4 @@
-"""The accepted differences, under the names of their rows in orchestrator/docs/nginx.md. Pure."""
+"""The accepted differences, named as the rows of orchestrator/docs/reference/nginx.md. Pure."""
 
 import posixpath
 import re

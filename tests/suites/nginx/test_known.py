@@ -44,7 +44,7 @@ class Known(unittest.TestCase):
         self.assertIsNotNone(views.violation(view))
 
     def test_the_manual_has_the_same_rows(self):
-        page = (ROOT / "orchestrator/docs/nginx.md").read_text()
+        page = (ROOT / "orchestrator/docs/reference/nginx.md").read_text()
         section = page.split("\n## Differences\n")[1].split("\n## ")[0]
         self.assertEqual(re.findall(r"(?m)^\| (.*?) \|", section)[1:], list(known.ROWS))
 

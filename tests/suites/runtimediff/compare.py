@@ -37,7 +37,7 @@ class Known:
         return bool(re.search(self.case, case.name) and re.fullmatch(self.difference, difference))
 
     def is_listed(self) -> bool:
-        return self.listed in (ROOT / "orchestrator/docs" / self.page).read_text()
+        return self.listed in (ROOT / "orchestrator/docs/reference" / self.page).read_text()
 
 
 def read_known() -> list[Known]:

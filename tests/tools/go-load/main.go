@@ -11,7 +11,6 @@ import (
 	"log"
 	"math/rand/v2"
 	"os"
-	"strings"
 	"sync"
 	"time"
 
@@ -75,7 +74,8 @@ func drive(connections []clientv3.KV, length time.Duration) [][]time.Duration {
 
 // closedLoop is one client. Each begins at another step, so that their puts do not come together.
 func closedLoop(ctx context.Context, kv clientv3.KV, step int, end time.Time) (latencies []time.Duration) {
-	value := strings.Repeat("v", *valueSize)
+	// Each value is random, so that compression gains nothing.
+	value, random := make([]byte, *valueSize), rand.NewChaCha8([32]byte{byte(step), byte(step >> 8), byte(rand.Uint())})
 	var options []clientv3.OpOption
 	if *serializable {
 		options = append(options, clientv3.WithSerializable())
@@ -84,7 +84,8 @@ func closedLoop(ctx context.Context, kv clientv3.KV, step int, end time.Time) (l
 		key := fmt.Sprintf("%s%012d", *prefix, rand.Uint64N(*keys))
 		var err error
 		if *putEvery > 0 && step%*putEvery == 0 {
-			_, err = kv.Put(ctx, key, value)
+			_, _ = random.Read(value)
+			_, err = kv.Put(ctx, key, string(value))
 		} else {
 			_, err = kv.Get(ctx, key, options...)
 		}

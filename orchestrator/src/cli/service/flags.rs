@@ -9,8 +9,8 @@ use clap::CommandFactory as _;
 use clap::error::ErrorKind;
 
 use crate::cli::grammar::Args;
-use crate::cli::settings::ONLY_TYPED;
-use crate::cli::settings::secrets::is_secret;
+use crate::cli::settings::secrets::{hide_invalid_value, is_secret};
+use crate::cli::settings::{self, ONLY_TYPED, is_path};
 
 /// Checks the flags, and makes each path absolute and one word with its flag: the service has
 /// another working directory.
@@ -20,18 +20,16 @@ pub(super) fn prepare(words: &[String]) -> anyhow::Result<Vec<String>> {
     let up = grammar.find_subcommand("up").expect("`up` is a command").clone();
     match up.clone().no_binary_name(true).disable_help_flag(true).try_get_matches_from(words) {
         // The settings file may give what a flag requires.
-        Err(error) if error.kind() != ErrorKind::MissingRequiredArgument => {
+        Err(mut error) if error.kind() != ErrorKind::MissingRequiredArgument => {
+            hide_invalid_value(&mut error);
             let line = crate::cli::one_line(&error.to_string());
             anyhow::bail!("flags of `up`: {}", line.trim_start_matches("error: "));
         }
         _ => {}
     }
-    let takes_path = |flag: &str| {
-        let mut arguments = up.get_arguments();
-        let argument = arguments.find(|argument| argument.get_long() == flag.strip_prefix("--"));
-        argument.is_some_and(|argument| {
-            argument.get_value_parser().type_id() == TypeId::of::<PathBuf>()
-        })
+    let path_flag = |word: &str| {
+        let argument = settings::flag(&up, word.strip_prefix("--")?);
+        argument.filter(|it| it.get_value_parser().type_id() == TypeId::of::<PathBuf>())
     };
     let mut flags = Vec::new();
     let mut words = words.iter();
@@ -39,12 +37,13 @@ pub(super) fn prepare(words: &[String]) -> anyhow::Result<Vec<String>> {
         let (flag, attached) = word.split_once('=').map_or((&**word, None), |(a, b)| (a, Some(b)));
         let is_only_typed = flag.strip_prefix("--").is_some_and(|long| ONLY_TYPED.contains(&long));
         anyhow::ensure!(!is_only_typed && flag != "-d", "a service cannot have {flag}");
-        if !flag.starts_with("--") || !takes_path(flag) {
+        let Some(argument) = path_flag(flag) else {
             flags.push(word.clone());
             continue;
-        }
+        };
         let path = attached.or_else(|| words.next().map(String::as_str)).unwrap_or_default();
-        flags.push(format!("{flag}={}", absolute(path)?));
+        let path = if is_path(argument, path) { absolute(path)? } else { path.to_owned() };
+        flags.push(format!("{flag}={path}"));
     }
     Ok(flags)
 }
@@ -60,10 +59,6 @@ pub(super) fn first_secret(words: &[String]) -> Option<&str> {
 }
 
 fn absolute(path: &str) -> anyhow::Result<String> {
-    // Standard output.
-    if path == "-" {
-        return Ok(path.to_owned());
-    }
     let absolute = host::absolute(Path::new(path))?.into_os_string().into_string().ok();
     absolute.with_context(|| format!("the absolute path of {path} is not UTF-8"))
 }

@@ -34,9 +34,11 @@ impl Setting {
 }
 
 /// Why the files cannot be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
+    #[error("cannot read {}: {}", .0.display(), .1)]
     Read(PathBuf, io::Error),
+    #[error("{}:{}: {}", .0.display(), .1.line, .1.message)]
     Syntax(PathBuf, LineError),
 }
 
@@ -71,7 +73,8 @@ fn drop_ins(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn read_one(path: &Path) -> Result<Vec<Setting>, Error> {
+/// The settings of one file, without drop-ins.
+pub(super) fn read_one(path: &Path) -> Result<Vec<Setting>, Error> {
     let mut bytes = Vec::new();
     let read = fs::File::open(path).and_then(|file| {
         let mut limited = file.take(FILE_BYTES_MAX);
@@ -109,6 +112,21 @@ fn parse(path: &Path, text: &str) -> Result<Vec<Setting>, LineError> {
         }
     }
     Ok(settings)
+}
+
+/// The line that sets `key`. JSON's strings and lists are YAML's too.
+pub(super) fn line(key: &str, values: &[String]) -> String {
+    let is_plain = |value: &str| {
+        value.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
+            && value.chars().all(|c| c.is_ascii_alphanumeric() || "/.-_:@=".contains(c))
+            && !value.ends_with(':')
+            && !is_null(value, ScalarStyle::Plain)
+    };
+    match values {
+        [value] if is_plain(value) => format!("{key}: {value}"),
+        [value] => format!("{key}: {}", serde_json::json!(value)),
+        _ => format!("{key}: {}", serde_json::json!(values)),
+    }
 }
 
 const NOT_A_KEY: &str = "expected `key: value`, such as `api-port: 6444`";

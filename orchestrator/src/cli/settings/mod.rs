@@ -3,9 +3,15 @@
 //! The file's keys are the long flags of `up`, taken from the grammar. Each becomes a word
 //! `--key=value` for every sub-command that has such a flag, unless the command line or a variable
 //! sets it. The words exist only in memory, so the process list shows no secret.
+//!
+//! A cluster with a name has a second file, of `remembered` flags. `given` describes the outcome for
+//! the record of a start, and `show` is the command that prints that record.
 
 mod file;
+mod given;
+mod remembered;
 pub(super) mod secrets;
+mod show;
 mod value;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,16 +22,23 @@ use std::path::{Path, PathBuf};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 
+use host::data_dir;
+use host::given::Given;
+
 use self::file::Setting;
+pub(super) use self::given::values;
+pub(super) use self::show::Show;
+pub(super) use self::value::is_path;
 use super::clusters;
 use super::grammar::Args;
 
 pub(super) const DEFAULT_FILE: &str = "/etc/orchestrator/config.yaml";
 const DATA_DIR: &str = "data-dir";
+const CONFIG: &str = "config";
 /// The flags of `up` that neither a file nor a service may have.
 pub(super) const ONLY_TYPED: [&str; 3] = ["name", "detach", "rm"];
 /// The commands that change nothing, and so may run without a default file that only root can read.
-const READ_ONLY: [&str; 6] = ["check", "enter", "env", "list", "ls", "status"];
+const READ_ONLY: [&str; 7] = ["check", "enter", "env", "list", "ls", "settings", "status"];
 
 /// Why nothing is run.
 #[derive(Debug)]
@@ -43,14 +56,30 @@ pub(super) struct Sources {
     pub(super) warnings: Vec<String>,
     /// All flags, from wherever they came.
     pub(super) matches: ArgMatches,
-    /// `FILE:LINE` of each flag that a file has set.
-    places: BTreeMap<String, String>,
+    /// For `up`, what its record will say.
+    pub(super) given: Option<Given>,
+    /// The flags that a file has set.
+    applied: Settings,
 }
 
 impl Sources {
     /// Whether a file has set the flag of this long name.
     pub(super) fn is_from_file(&self, long: &str) -> bool {
-        self.places.contains_key(long)
+        self.applied.contains_key(long)
+    }
+
+    /// The message for an `up` that finds its cluster running with other settings.
+    pub(super) fn explain_running(&self, error: &anyhow::Error) -> Option<String> {
+        let data_dir::Error::InUse { path, holder } = error.downcast_ref()? else { return None };
+        let wanted = self.given.as_ref()?;
+        let running = Given::read(path).ok()??;
+        let remedy = given::how_to_change(&running, wanted, wanted.remembered.is_some())?;
+        Some(format!(
+            "data directory {} is in use by {}, which reads its settings only when it starts; to \
+             change them, {remedy}",
+            path.display(),
+            data_dir::process(path, holder)
+        ))
     }
 
     /// Adds file and line to an error that names flags which a file has set.
@@ -58,7 +87,7 @@ impl Sources {
         let words = message.split(|c: char| !c.is_alphanumeric() && c != '-');
         let flags: BTreeSet<&str> = words.filter_map(|word| word.strip_prefix("--")).collect();
         let places = flags.into_iter().filter_map(|flag| {
-            self.places.get(flag).map(|place| format!("{flag} is set in {place}"))
+            self.applied.get(flag).map(|setting| format!("{flag} is set in {}", setting.place()))
         });
         let places = Vec::from_iter(places).join(", ");
         if places.is_empty() { message } else { format!("{message} ({places})") }
@@ -82,6 +111,10 @@ impl Level<'_> {
         matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable))
     }
 
+    fn is_from_variable(&self, arg: &Arg) -> bool {
+        self.matches.value_source(arg.get_id().as_str()) == Some(ValueSource::EnvVariable)
+    }
+
     /// Whether the flag is given, or one that excludes it.
     fn overrides(&self, arg: &Arg) -> bool {
         let excludes = |one: &Arg, other: &Arg| {
@@ -102,6 +135,15 @@ impl Level<'_> {
         }
         let Some(name) = name else { return Ok(None) };
         Ok(Some(host::named::folder().map_err(|error| error.to_string())?.join(name)))
+    }
+
+    /// The data directory, if this command starts or checks a cluster with a name.
+    fn remembering_dir(&self) -> Result<Option<PathBuf>, String> {
+        if !matches!(self.command.get_name(), "up" | "check") || self.is_temporary() {
+            return Ok(None);
+        }
+        let by_path = self.given_data_dir().filter(|dir| host::named::name_of(dir).is_some());
+        Ok(self.named_data_dir()?.or_else(|| by_path.map(Path::to_owned)))
     }
 
     fn is_temporary(&self) -> bool {
@@ -136,38 +178,99 @@ pub(super) fn parse(words: &[OsString], default_file: &Path) -> Result<(Args, So
         matches => matches,
     };
     let matches = matches.map_err(Failure::Usage)?;
-    let levels = levels(&grammar, &matches, &words);
+    let typed = levels(&grammar, &matches, &words);
 
     let mut sources = Sources::default();
-    let named = matches.get_one::<PathBuf>("config").map(PathBuf::as_path);
-    // `snapshot restore` writes the file that it is given.
-    let is_restored = named.is_some_and(|file| !file.exists())
-        && levels.iter().any(|level| level.command.get_name() == "restore");
-    // The default file is that of the machine's ordinary cluster, beside which a hub may run.
-    let is_hub = named.is_none() && matches.subcommand_name() == Some("federation");
-    let mut settings = Settings::new();
-    if !is_restored && !is_hub && levels.iter().any(|level| flag(level.command, DATA_DIR).is_some())
-    {
-        (settings, sources.note) = load(up, named, default_file, &levels, &mut sources.warnings)
-            .map_err(Failure::Settings)?;
-        settings.retain(|key, _| !switched_off.contains(key));
-    }
-
-    for level in levels.iter().rev() {
+    let mut files =
+        Files::read(up, default_file, &typed, &mut sources).map_err(Failure::Settings)?;
+    files.settings.retain(|key, _| !switched_off.contains(key));
+    for level in typed.iter().rev() {
         let mut added = Vec::new();
         if let Some(data_dir) = level.named_data_dir().map_err(Failure::Settings)? {
-            settings.remove(DATA_DIR);
+            files.settings.remove(DATA_DIR);
             added.extend([OsString::from("--data-dir"), data_dir.into_os_string()]);
         }
-        added.extend(words_for(level, &settings, &mut sources));
+        added.extend(words_for(level, &files.settings, &mut sources));
         words.splice(level.position..level.position, added);
     }
-    let parsed = grammar.try_get_matches_from(words);
-    match parsed.and_then(|matches| Ok((Args::from_arg_matches(&matches)?, matches))) {
-        Ok((args, matches)) => Ok((args, Sources { matches, ..sources })),
-        Err(error) if sources.places.is_empty() => Err(Failure::Usage(error)),
+
+    let parsed = grammar.clone().try_get_matches_from(&words);
+    let (args, all) = match parsed.and_then(|all| Ok((Args::from_arg_matches(&all)?, all))) {
+        Ok(parsed) => parsed,
+        Err(error) if sources.applied.is_empty() => return Err(Failure::Usage(error)),
         // Each value is valid by now: flags exclude or require one another.
-        Err(error) => Err(Failure::Settings(relation_error(&error, &sources))),
+        Err(error) => return Err(Failure::Settings(relation_error(&error, &sources))),
+    };
+
+    let completed = levels(&grammar, &all, &words);
+    if completed.last().is_some_and(|level| level.command.get_name() == "up") {
+        let failed = |error: anyhow::Error| Failure::Settings(format!("{error:#}"));
+        let remembered = files.remembered.map(|it| remembered::text(&it, &typed, &switched_off));
+        sources.given = Some(Given {
+            settings: given::collect(&completed, &sources.applied).map_err(failed)?,
+            config_file: files.config_file,
+            is_service: host::notify::is_service(),
+            remembered: remembered.transpose().map_err(failed)?,
+        });
+    }
+    Ok((args, Sources { matches: all, ..sources }))
+}
+
+/// What the files say to one command.
+#[derive(Default)]
+struct Files {
+    settings: Settings,
+    /// The configuration file that applies, whether it exists or not.
+    config_file: Option<PathBuf>,
+    /// The lines of its own file, if a cluster with a name is started or checked.
+    remembered: Option<Vec<Setting>>,
+}
+
+impl Files {
+    fn read(
+        up: &Command,
+        default_file: &Path,
+        levels: &[Level<'_>],
+        sources: &mut Sources,
+    ) -> Result<Self, String> {
+        let [top, .., last] = levels else { return Ok(Self::default()) };
+        let named = top.matches.get_one::<PathBuf>(CONFIG);
+        // `snapshot restore` writes the file that it is given.
+        let is_restored = named.is_some_and(|file| !file.exists())
+            && levels.iter().any(|level| level.command.get_name() == "restore");
+        // The default file is that of the machine's ordinary cluster, beside which a hub may run.
+        let is_hub = named.is_none() && top.matches.subcommand_name() == Some("federation");
+        let has_data_dir = levels.iter().any(|level| flag(level.command, DATA_DIR).is_some());
+        if is_restored || is_hub || !has_data_dir {
+            return Ok(Self::default());
+        }
+
+        let remembered = last.remembering_dir()?.as_deref().map(remembered::read).transpose()?;
+        let mut own = remembered.clone().unwrap_or_default();
+        let remembered_config = own.extract_if(.., |setting| setting.key == CONFIG).last();
+        // A `--config` of this command replaces the remembered one.
+        let own_config = if named.is_none() { remembered_config } else { None };
+        let named = named.cloned().or_else(|| Some(own_config.as_ref()?.values.first()?.into()));
+
+        let place = own_config.as_ref().map(|it| format!(" ({CONFIG} is set in {})", it.place()));
+        let (config_file, mut read) = load(up, named.as_deref(), default_file, levels, sources)
+            .map_err(|why| why + &place.unwrap_or_default())?;
+
+        let mut used: Vec<&PathBuf> = Vec::new();
+        if !read.is_empty() {
+            used.extend(config_file.as_ref());
+        }
+        used.extend(remembered.iter().flatten().take(1).map(|setting| &setting.file));
+        if !used.is_empty() {
+            let names: Vec<_> = used.iter().map(|file| file.display().to_string()).collect();
+            sources.note = Some(format!("settings from {}", names.join(" and ")));
+        }
+
+        read.extend(own);
+        let mut settings = merge(up, read)?;
+        settings.extend(own_config.map(|setting| (CONFIG.to_owned(), setting)));
+        let config_file = config_file.map(|file| std::path::absolute(&file).unwrap_or(file));
+        Ok(Self { settings, config_file, remembered })
     }
 }
 
@@ -200,8 +303,11 @@ fn resolve_switches(words: &[OsString], up: &Command) -> (Vec<OsString>, Vec<Str
     let (own, passed_on) = words.split_at(own);
     for word in own {
         let pair = word.to_str().and_then(|word| word.strip_prefix("--")?.split_once('='));
-        let switch = pair.filter(|(name, _)| flag(up, name).is_some_and(is_switch));
-        match switch.and_then(|(name, text)| Some((name, value::boolean(text)?))) {
+        let switch = pair.and_then(|(name, text)| {
+            let long = flag(up, name).filter(|arg| is_switch(arg))?.get_long()?;
+            Some((long, value::boolean(text)?))
+        });
+        match switch {
             Some((name, true)) => kept.push(format!("--{name}").into()),
             Some((name, false)) => off.push(name.to_owned()),
             None => kept.push(word.clone()),
@@ -237,30 +343,34 @@ fn levels<'a>(grammar: &'a Command, matches: &'a ArgMatches, words: &[OsString])
     std::iter::successors(Some(top), below).collect()
 }
 
-/// The settings that apply, and the note for [`Sources`].
+/// The configuration file that applies, and its lines. `sources` gets to know why none does.
 fn load(
     up: &Command,
     named: Option<&Path>,
     default_file: &Path,
     levels: &[Level<'_>],
-    warnings: &mut Vec<String>,
-) -> Result<(Settings, Option<String>), String> {
+    sources: &mut Sources,
+) -> Result<(Option<PathBuf>, Vec<Setting>), String> {
     if named.is_none() && levels.iter().any(Level::has_name) {
         return Ok(Default::default());
     }
     let data_dir = levels.iter().find_map(Level::given_data_dir);
     let command = levels.last().map_or("", |level| level.command.get_name());
     let path = named.unwrap_or(default_file);
-    let ignored = |why: String| Ok((Settings::new(), Some(format!("{} {why}", path.display()))));
+    let Sources { note, warnings, .. } = sources;
+    let mut ignored = |why: String| {
+        *note = Some(format!("{} {why}", path.display()));
+        Ok(Default::default())
+    };
     // The default file is that of one cluster: another must not take its ports, or its snapshots.
-    let own_dir = data_dir.filter(|_| named.is_none());
+    let own_dir = if named.is_none() { data_dir } else { None };
     let is_of_root = named.is_none() && path == Path::new(DEFAULT_FILE);
     if is_of_root && data_dir.is_none() && host::user::own_data_dir().is_some() {
         return Ok(Default::default());
     }
     let read = match file::read(path) {
         Ok(Some(read)) => read,
-        Ok(None) if named.is_none() => return Ok(Default::default()),
+        Ok(None) if named.is_none() => return Ok((Some(path.to_owned()), Vec::new())),
         Ok(None) => return Err(format!("--config {}: no such file", path.display())),
         Err(file::Error::Read(file, error)) if error.kind() == ErrorKind::PermissionDenied => {
             if own_dir.is_some() && host::user::is_ordinary() {
@@ -275,12 +385,7 @@ fn load(
             let plain = || format!("cannot read {}: {error}", file.display());
             return Err(sudo.map_or_else(plain, |sudo| sudo.to_string()));
         }
-        Err(file::Error::Read(file, error)) => {
-            return Err(format!("cannot read {}: {error}", file.display()));
-        }
-        Err(file::Error::Syntax(file, error)) => {
-            return Err(format!("{}:{}: {}", file.display(), error.line, error.message));
-        }
+        Err(error) => return Err(error.to_string()),
     };
     if let Some(own_dir) = own_dir
         && let Some(owner) = owner(up, &read).filter(|owner| !is_same(own_dir, owner))
@@ -291,9 +396,7 @@ fn load(
     if matches!(command, "up" | "check" | "kubelet") {
         warnings.extend(secrets::warnings(&read));
     }
-    let settings = merge(up, read)?;
-    let note = (!settings.is_empty()).then(|| format!("settings from {}", path.display()));
-    Ok((settings, note))
+    Ok((Some(path.to_owned()), read))
 }
 
 /// The data directory that the settings are for: the one they name, or the default one if it holds
@@ -324,7 +427,10 @@ fn merge(up: &Command, read: Vec<Setting>) -> Result<Settings, String> {
         let arg = flag(up, &setting.key).ok_or_else(|| at(value::unknown_key(up, &setting)))?;
         setting.values = value::checked(arg, &setting).map_err(at)?;
         setting.key = arg.get_long().map_or(setting.key, str::to_owned);
-        if let Some(earlier) = settings.remove(&setting.key).filter(|_| setting.appends) {
+        let earlier = settings.remove(&setting.key);
+        if setting.appends
+            && let Some(earlier) = earlier
+        {
             setting.values.splice(..0, earlier.values);
         }
         if !setting.values.is_empty() {
@@ -344,7 +450,7 @@ fn words_for(level: &Level<'_>, settings: &Settings, sources: &mut Sources) -> V
         let word =
             |value| if is_switch(arg) { format!("--{key}") } else { format!("--{key}={value}") };
         words.extend(setting.values.iter().map(|value| word(value).into()));
-        sources.places.insert(key.clone(), setting.place());
+        sources.applied.insert(key.clone(), setting.clone());
     }
     words
 }
@@ -357,8 +463,8 @@ fn relation_error(error: &clap::Error, sources: &Sources) -> String {
         return sources.annotate(line);
     }
     let group = |key: &str| format!("--{}", key.split('-').next().unwrap_or(key));
-    match sources.places.iter().find(|(key, _)| line.contains(&group(key))) {
-        Some((key, place)) => format!("{line} ({key} is set in {place})"),
+    match sources.applied.iter().find(|(key, _)| line.contains(&group(key))) {
+        Some((key, setting)) => format!("{line} ({key} is set in {})", setting.place()),
         None => line,
     }
 }

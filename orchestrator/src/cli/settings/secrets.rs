@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
 use super::file::Setting;
 
 /// Whether every value of the flag with this long name is a secret.
@@ -15,6 +17,33 @@ pub(super) fn is_secret_flag(long: &str) -> bool {
 pub(in crate::cli) fn is_secret(long: &str, value: &str) -> bool {
     let authority = value.split_once("://").and_then(|(_, rest)| rest.split('/').next());
     !value.is_empty() && is_secret_flag(long) || authority.is_some_and(|host| host.contains('@'))
+}
+
+/// Stands for a secret.
+pub(super) const HIDDEN: &str = "<hidden>";
+
+/// The value, or a placeholder if it may be a secret, as the query of a URL may be.
+pub(super) fn hide(long: &str, value: String) -> String {
+    let has_query = value.contains("://") && value.contains('?');
+    let is_hidden = is_secret(long, &value) || has_query || long.ends_with("access-key");
+    if is_hidden { HIDDEN.to_owned() } else { value }
+}
+
+/// Keeps the parser's error from quoting a value that may be a secret.
+pub(in crate::cli) fn hide_invalid_value(error: &mut clap::Error) {
+    if error.kind() != ErrorKind::ValueValidation {
+        return;
+    }
+    let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let usage = text(ContextKind::InvalidArg);
+    let value = text(ContextKind::InvalidValue);
+
+    // The usage reads `--log-sink <URL>`.
+    let long = usage.trim_start_matches('-').split([' ', '[', '=']).next().unwrap_or_default();
+    // A mistyped URL may lack its scheme, or have a slash in its password.
+    let has_password = value.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'));
+    let shown = if has_password { HIDDEN.to_owned() } else { hide(long, value) };
+    error.insert(ContextKind::InvalidValue, ContextValue::String(shown));
 }
 
 /// A warning for each file that shows a secret to every user, also one that a later file replaces.

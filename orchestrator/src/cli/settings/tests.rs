@@ -126,7 +126,7 @@ fn mistakes_name_their_line_and_no_secret() {
         ("--no-node: true", "did you mean \"no-node\"?"),
         ("purge: true", "config.yaml:2: unknown key \"purge\": the keys are the flags of"),
         ("agent-token: hunter2", "config.yaml:2: unknown key \"agent-token\": `orchestrator token"),
-        ("disable: [traefik]", "unknown key \"disable\": use no-ingress"),
+        ("disable-agent: true", "unknown key \"disable-agent\": use no-node"),
         ("log-level: debug", "config.yaml:2: log-level is already set in line 1"),
         ("api-port: 70000", "config.yaml:2: invalid value for api-port: 70000 is not in"),
         ("oidc-signing-algs: hunter2", "possible values: RS256"),
@@ -150,6 +150,94 @@ fn a_later_error_about_a_flag_names_the_line_that_set_it() {
     let (_, sources) = Etc::with("\nnode-name: A\n").parse("up").expect("it parses");
     assert!(sources.annotate("--node-name \"A\": no".into()).ends_with("config.yaml:2)"));
     assert_eq!(sources.annotate("--node-names".into()), "--node-names");
+}
+
+/// Starts the cluster with the name `a` as far as its record goes.
+fn start_named(etc: &Etc, flags: &str) -> Up {
+    let data_dir = etc.path("orchestrator-clusters/a");
+    std::fs::create_dir_all(&data_dir).expect("made");
+    let line = format!("--data-dir ETC/orchestrator-clusters/a {flags}");
+    let (_, sources) = etc.parse(&format!("up {line}")).expect("it parses");
+    let up = etc.up(&line);
+    sources.given.expect("it is a start").record(&data_dir);
+    up
+}
+
+#[test]
+fn a_cluster_with_a_name_acts_as_if_its_flags_were_typed_again() {
+    let etc = Etc::with("kubelet-port: 1\n");
+    etc.write("own.yaml", "api-port: 2\nkubelet-port: 2\nno-ingress: true\n");
+    let first = "--config ETC/own.yaml --api-port 3 --no-node --no-ingress=false --kubeconfig k \
+                 --dns-host a=10.0.0.1 --dns-host *.b=10.0.0.2 --store-listen http://127.0.0.1:1";
+    for flags in [first, "", ""] {
+        let up = start_named(&etc, flags);
+        assert_eq!((up.api.api_port, up.node.kubelet_port), (3, 2), "{flags}");
+        assert!(up.no_node && !up.exposure.no_ingress, "{flags}");
+        assert_eq!(up.dns.dns_host, ["a=10.0.0.1", "*.b=10.0.0.2"]);
+        let kubeconfig = std::path::absolute(up.kubeconfig.expect("it is given"));
+        assert_eq!(kubeconfig.ok(), std::path::absolute("k").ok());
+    }
+
+    // A typed flag replaces its former value, and that of a flag which it excludes.
+    for flags in ["--api-port 4 --no-node=false --store-endpoints http://a:1", ""] {
+        let up = start_named(&etc, flags);
+        assert_eq!((up.api.api_port, up.no_node), (4, false));
+        assert_eq!(up.store.remote.store_endpoints, ["http://a:1"]);
+    }
+
+    std::fs::remove_file(etc.path("own.yaml")).expect("it is ours");
+    let error = etc.parse("up --data-dir ETC/orchestrator-clusters/a").expect_err("it is gone");
+    assert!(error.contains("no such file (config is set in "), "{error}");
+}
+
+#[test]
+fn what_is_kept_or_for_one_start_is_not_remembered() {
+    let etc = Etc::with("");
+    start_named(
+        &etc,
+        "-d --restore-from /b --backup-s3-secret-key s --secrets-encryption --mtu 900",
+    );
+    let text = std::fs::read_to_string(etc.path("orchestrator-clusters/a/flags.yaml"));
+    let text = text.expect("it is written");
+    assert_eq!(Vec::from_iter(text.lines().filter(|line| !line.starts_with('#'))), ["mtu: 900"]);
+}
+
+#[test]
+fn the_record_of_a_start_has_each_source_and_no_secret() {
+    let etc = Etc::with("\nmax-pods: 9\netcd-s3-secret-key: hunter2\n");
+    let flags = "up --backup-url s3://b/f --join a --token hunter2 \
+                 --log-sink https://me:hunter2@a.test --log-sink-header a:hunter2";
+    let given = etc.parse(flags).expect("it parses").1.given.expect("it is a start");
+    let shown = |flag: &str| {
+        let setting = &given.settings[flag];
+        format!("{} from {}", setting.text(), setting.source)
+    };
+    assert_eq!(shown("max-pods"), format!("9 from {}:2", etc.path("config.yaml").display()));
+    assert_eq!(shown("backup-url"), "s3://b/f from the command line");
+    assert!(shown("backup-s3-secret-key").starts_with("<hidden> from "));
+    assert!(!serde_json::to_string(&given).expect("JSON").contains("hunter2"));
+}
+
+#[test]
+fn a_new_flag_beside_a_running_cluster_gets_the_way_to_set_it() {
+    let etc = Etc::with("");
+    etc.write("config.yaml.d/1.yaml", "max-pods: 9\n");
+    let start =
+        |flags: &str| etc.parse(&format!("up {flags}")).expect("valid").1.given.expect("up");
+    let service = Given { is_service: true, ..start("--mtu 900") };
+    let by_hand = Given { is_service: false, ..service.clone() };
+    for (running, flags, says) in [
+        (&service, "--backup-url s3://b", "put `backup-url: s3://b` into ETC/config.yaml and run"),
+        (&service, "--max-pods 8", "put `max-pods: 8` into ETC/config.yaml.d/1.yaml and run"),
+        (&service, "--tls-san a,b", r#"put `tls-san: ["a","b"]` into"#),
+        (&service, "--log-sink https://me:hunter2@a.test", "put `log-sink` with its secret value"),
+        (&service, "--mtu 800", "of the service's unit"),
+        (&by_hand, "--max-pods 8", "this command again, with the cluster's other flags: --mtu 900"),
+    ] {
+        let remedy = given::how_to_change(running, &start(flags), false).expect(flags);
+        assert!(remedy.contains(&says.replace("ETC", &etc.0.path().to_string_lossy())), "{remedy}");
+    }
+    assert_eq!(given::how_to_change(&service, &start("--mtu 900"), false), None);
 }
 
 /// Goal: a flag that is added later is a key without further work.

@@ -61,15 +61,17 @@ fn is_secret(arg: &Arg) -> bool {
     arg.is_hide_env_values_set() || long.ends_with("-key") || super::secrets::is_secret_flag(long)
 }
 
-/// A relative path starts at the file's folder, so that it means the same to every command.
-fn resolved(arg: &Arg, value: &str, file: &Path) -> Result<String, String> {
+/// Whether this value of the flag is a path, and not standard output, a URL or the word for none.
+pub(in crate::cli) fn is_path(arg: &Arg, value: &str) -> bool {
     let hint = arg.get_value_hint();
     let turns_off = arg.get_id().as_str().contains("backup") && matches!(value, "none" | "off");
-    if value == "-"
-        || turns_off
-        || value.contains("://")
-        || !matches!(hint, ValueHint::AnyPath | ValueHint::FilePath | ValueHint::DirPath)
-    {
+    matches!(hint, ValueHint::AnyPath | ValueHint::FilePath | ValueHint::DirPath)
+        && !(value == "-" || turns_off || value.contains("://"))
+}
+
+/// A relative path starts at the file's folder, so that it means the same to every command.
+fn resolved(arg: &Arg, value: &str, file: &Path) -> Result<String, String> {
+    if !is_path(arg, value) {
         return Ok(value.to_owned());
     }
     if value.starts_with(['~', '$']) {

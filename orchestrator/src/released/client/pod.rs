@@ -14,8 +14,9 @@ use controller_runtime::view::{
     TopologySpreadConstraint, Typed, View,
 };
 
-/// Where [`Pod::images`] are kept, since this struct takes no new field. No stored annotation can
-/// have this name.
+/// The annotation that holds [`Pod::images`]. Programs match and build this struct, its `Meta` and
+/// its `Container` field by field, so none of them takes a new one. No stored annotation can have
+/// this name, and no component sees it.
 const IMAGES: &str = " images";
 
 /// A pod.

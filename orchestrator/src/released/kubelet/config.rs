@@ -65,6 +65,7 @@ pub async fn run_with(
         data_dir: config.data_dir,
         log_dir: config.log_dir,
         cgroup_root: config.cgroup_root,
+        claims_standard_paths: false,
         program: config.program,
         images: config.images,
         network: config.network.with(options.network),

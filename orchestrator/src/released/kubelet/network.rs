@@ -69,6 +69,7 @@ impl NetworkConfig {
             resolv_conf: options.resolv_conf,
             mesh: options.mesh.as_ref().map(MeshOptions::current),
             cni: options.cni,
+            chain: None,
         }
     }
 }

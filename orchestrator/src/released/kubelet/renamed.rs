@@ -5,9 +5,10 @@ use std::io;
 use k8s_openapi::api::core::v1::Probe;
 use shim::{ContainerPhase, ContainerState, State};
 
+use super::probes::{Target, run_probe};
 use ::kubelet::pod::desired::{DesiredContainer, DesiredPod};
 use ::kubelet::pod::{conditions, plan, status};
-use ::kubelet::probes::{self, ProbeResult, ScheduleUpdate, Target};
+use ::kubelet::probes::{ProbeResult, ScheduleUpdate};
 use ::node_host::cgroup;
 use ::pod_spec::{container, env, oci};
 
@@ -92,7 +93,7 @@ pub enum Answer {
 
 #[deprecated(note = "renamed to `run_probe`")]
 pub async fn ask(probe: &Probe, target: &Target) -> Answer {
-    match probes::run_probe(probe, target).await {
+    match run_probe(probe, target).await {
         ProbeResult::Success => Answer::Good,
         ProbeResult::Warning(text) => Answer::Doubtful(text),
         ProbeResult::Failure(text) => Answer::Bad(text),

@@ -88,6 +88,7 @@ impl UpOptions {
             no_node: args.no_node,
             node: self.kubelet.with(args.node_name, args.kubelet_port, args.registries),
             cidrs: args.cidrs,
+            addons: flags::AddonFlags::default(),
             exposure: args.exposure,
             ingress_clients: self.ingress_clients,
             gateway: self.gateway,
@@ -102,6 +103,7 @@ impl UpOptions {
             metrics: self.metrics,
             hub: self.hub,
             given_for_masters: self.given_for_masters,
+            given: None,
             publish_address: None,
         }
     }

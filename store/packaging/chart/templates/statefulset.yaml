@@ -87,6 +87,7 @@ spec:
             - --initial-cluster=$(POD)=https://{{ $host }}:2380
             # New ids keep the members of the lost cluster out.
             - --initial-cluster-token={{ randAlphaNum 16 }}
+            - --skip-if-restored
             {{- range $recover.restoreArgs }}
             - {{ quote . }}
             {{- end }}

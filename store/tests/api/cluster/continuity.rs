@@ -1,7 +1,7 @@
 //! Watches, leases, locks and tokens survive while members are replaced, moved and upgraded.
 
 use futures_util::{StreamExt as _, stream};
-use store::config::Versions;
+use store::config::{Request, Versions};
 
 use super::*;
 
@@ -160,6 +160,39 @@ async fn a_leader_that_cannot_be_called_steps_down() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     cluster.kv(follower).put(put("k", "v")).await.expect("another one leads");
+    cluster.end().await;
+}
+
+/// Goal: a follower that only its peers can connect to serves every request. Method: its connections
+/// are to come from an address that this machine does not have.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_cannot_connect_renews_leases_and_changes_members() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.introduced().await;
+    let nth = (cluster.leader().await + 1) % 3;
+    cluster.stop(nth).await;
+    let flags = ["--feature-gates=SetMemberLocalAddr=true".to_owned()];
+    let Ok(Request::Run(parsed, _)) = Config::parse(flags.into_iter(), std::iter::empty()) else {
+        panic!("it is a flag")
+    };
+    cluster.configs[nth].gates = parsed.gates;
+    cluster.configs[nth].member.advertise_peer_urls =
+        vec![Url::parse("http://192.0.2.1:2380").expect("a URL")];
+    cluster.restart(nth).await;
+    cluster.nodes[nth].as_ref().expect("it runs").ready().await;
+
+    let mut lease = pb::lease_client::LeaseClient::new(cluster.channel(nth));
+    lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 7 }).await.expect("a lease");
+    let renewals = stream::iter([pb::LeaseKeepAliveRequest { id: 7 }]);
+    let mut renewed = lease.lease_keep_alive(renewals).await.expect("a stream").into_inner();
+    assert_eq!(renewed.message().await.expect("a renewal").expect("a response").ttl, 60);
+    let ask = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
+    assert_eq!(lease.lease_time_to_live(ask).await.expect("a TTL").into_inner().granted_ttl, 60);
+
+    let peer_ur_ls = vec![cluster.configs[nth].listen.peer_urls[0].to_string()];
+    let update = pb::MemberUpdateRequest { id: cluster.id(nth).await, peer_ur_ls };
+    cluster.members(nth).member_update(update).await.expect("the leader gets it");
+    drop(renewed);
     cluster.end().await;
 }
 

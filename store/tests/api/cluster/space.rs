@@ -1,26 +1,29 @@
 //! Space comes back without a request to defragment.
 
-use std::os::unix::fs::MetadataExt as _;
-
 use super::*;
 
 /// Goal: after the quota was reached, a delete and a compaction let writes go on, and then the members
-/// shrink their files, one at a time and unless that is turned off.
+/// shrink their files.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_store_needs_no_request_to_defragment() {
     let cluster = Cluster::start_with(3, |config| {
         config.disk.quota_bytes = Some(100_000_000);
-        let is_on = config.member.name != "m2";
-        config.cluster.auto_defrag_delay = is_on.then_some(Duration::from_millis(1));
     })
     .await;
     cluster.introduced().await;
-    let file = |nth: usize, name| {
-        cluster.configs[nth].disk.data_dir.join("member/db").join(name).metadata().ok()
+    let megabytes = |nth: usize| {
+        let files =
+            cluster.configs[nth].disk.data_dir.join("member/db").read_dir().expect("it is there");
+        files.flatten().flat_map(|file| file.metadata()).map(|it| it.len()).sum::<u64>() / 1_000_000
     };
-    let inode = |nth| file(nth, "state.redb").expect("a database").ino();
-    let first_inodes = [0, 1, 2].map(inode);
-    let (mut kv, value) = (cluster.kv(0), "v".repeat(1_000_000));
+    // Text that does not compress.
+    let letter = |nth: u32| {
+        char::from(
+            b'!' + crc32fast::hash(&nth.to_le_bytes()).wrapping_mul(0x9e37_79b9).to_be_bytes()[0]
+                % 94,
+        )
+    };
+    let (mut kv, value) = (cluster.kv(0), String::from_iter((0..1_000_000).map(letter)));
     for number in 0..99 {
         kv.put(put(&format!("k{number:02}"), &value)).await.expect("a put");
     }
@@ -30,6 +33,7 @@ async fn a_full_store_needs_no_request_to_defragment() {
         let compaction = pb::CompactionRequest { revision, physical: true };
         cluster.kv(nth).compact(compaction).await.expect("a compaction");
     }
+    assert!(megabytes(0) > 75, "{} MB", megabytes(0));
     let deleted = kv.delete_range(delete("k10", "l")).await.expect("a delete").into_inner();
     let revision = deleted.header.expect("a header").revision;
     kv.compact(pb::CompactionRequest { revision, physical: false }).await.expect("a compaction");
@@ -40,15 +44,60 @@ async fn a_full_store_needs_no_request_to_defragment() {
     kv.put(put("k", "v")).await.expect("a put");
     let hashes = cluster.hashes().await;
 
-    let megabytes = |nth| file(nth, "state.redb").expect("a database").blocks() * 512 / 1_000_000;
-    let is_copying = |nth| file(nth, "state.redb.copy").is_some();
-    let has_shrunk = |nth| inode(nth) != first_inodes[nth] && megabytes(nth) < 30;
     let began = Instant::now();
-    while !(has_shrunk(0) && has_shrunk(1)) {
-        assert!(![0, 1, 0].into_iter().all(is_copying), "two members defragment at once");
+    while [0, 1, 2].map(megabytes).iter().any(|megabytes| *megabytes >= 30) {
         assert!(began.elapsed() < 3 * TIMEOUT, "{:?} MB", [0, 1, 2].map(megabytes));
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!((cluster.hashes().await, inode(2)), (hashes, first_inodes[2]));
+    assert_eq!(cluster.hashes().await, hashes);
+    cluster.end().await;
+}
+
+/// Goal: the quota holds for writes that no member has checked, as those of an older release.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_quota_is_watched_while_an_older_member_takes_writes() {
+    let cluster = Cluster::start_with(3, |config| {
+        config.cluster.versions.newest = 3;
+        config.disk.quota_bytes = Some(10_000);
+    })
+    .await;
+    cluster.introduced().await;
+    // No member checks a delete, and its tombstones take space.
+    for number in 0..60 {
+        cluster.kv(0).put(put(&format!("{number:0100}"), "")).await.expect("there is room");
+    }
+    cluster.kv(0).delete_range(delete("0", "1")).await.expect("a delete");
+
+    let began = Instant::now();
+    while !cluster.status(0).await.errors.iter().any(|error| error.contains("NOSPACE")) {
+        assert!(began.elapsed() < TIMEOUT, "there is no alarm");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    cluster.end().await;
+}
+
+/// Goal: a member whose quota is only a default neither changes the cluster's, nor reports its own.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_can_keep_the_quota_of_its_cluster() {
+    let mut cluster = Cluster::start_with(3, |config| {
+        config.disk.quota_bytes = Some(100_000_000);
+        config.cluster.keeps_quota = true;
+    })
+    .await;
+    for node in cluster.nodes.iter().flatten() {
+        node.ready().await;
+    }
+
+    for (keeps_quota, expected) in [(true, 100_000_000), (false, 5_000_000)] {
+        cluster.stop(0).await;
+        cluster.configs[0].disk.quota_bytes = Some(5_000_000);
+        cluster.configs[0].cluster.keeps_quota = keeps_quota;
+        cluster.restart(0).await;
+        cluster.nodes[0].as_ref().expect("it runs").ready().await;
+        for nth in 0..3 {
+            cluster.caught_up(nth).await;
+            assert_eq!(cluster.status(nth).await.db_size_quota, expected);
+        }
+    }
     cluster.end().await;
 }

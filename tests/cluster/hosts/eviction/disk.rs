@@ -1,6 +1,7 @@
 //! A data directory on a disk that fills.
 
 use std::fs::{self, File};
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -237,15 +238,22 @@ fn a_pod_that_takes_all_freed_room_cannot_keep_the_store_down() {
             break;
         }
         assert!(nth < 500, "the store never stopped");
-        let label = format!("label --overwrite --request-timeout=3s namespace default tick={nth}");
-        acknowledged = cluster.try_kubectl(&label).status.success().then_some(nth).or(acknowledged);
+        // The log has its room already. The store needs more only once a memtable is full.
+        let noise = (0..1500).map(|at| format!("{:016x}", RandomState::new().hash_one(at)));
+        let annotate = format!(
+            "annotate --overwrite --request-timeout=3s namespace default tick={nth} noise={}",
+            noise.collect::<String>()
+        );
+        if cluster.try_kubectl(&annotate).status.success() {
+            acknowledged = Some(nth);
+        }
     }
 
     cluster.process.wait_for("pod default/greedy took the room", from);
     let pod = evicted(&cluster, "greedy", "ephemeral-storage");
     assert_eq!(pod["status"]["containerStatuses"][0]["restartCount"], 0);
     assert!(disk.free_bytes() > 40 << 20 && !greedy.exists());
-    let tick = cluster.kubectl("get namespace default -o jsonpath={.metadata.labels.tick}");
+    let tick = cluster.kubectl("get namespace default -o jsonpath={.metadata.annotations.tick}");
     assert!(tick.parse::<u32>().ok() >= acknowledged, "{tick}, after {acknowledged:?}");
     cluster.kubectl("create configmap after");
     let quiet = in_phase(&cluster, "quiet", "Running");

@@ -26,7 +26,7 @@ fn bash_completes_commands_and_flags() {
         ("orchestrator shi", ""),
         ("store --listen-client-u", "--listen-client-urls"),
         ("store snapshot re", "restore"),
-        ("store snapshot restore --skip", "--skip-hash-check"),
+        ("store snapshot restore --skip-h", "--skip-hash-check"),
         ("store compl", "completion"),
     ] {
         assert_eq!(offers(line), wanted, "{line}");

@@ -98,13 +98,18 @@ fn any_master_changes_a_setting_and_the_others_follow() {
     if !tests::root("half_failures::address::any_master_changes_a_setting_and_the_others_follow") {
         return;
     }
-    let flags = ["--no-cloud-controller", "--pod-network=vxlan"];
+    let flags = ["--no-cloud-controller", "--pod-network=vxlan", "--store-quota=1Gi"];
     let cluster = Machines::up("shared", 1, 0, &flags);
     let (first, [second, third, node]) = (&cluster.masters[0], &grow(&cluster));
     second.wait_for("from the cluster: --no-cloud-controller");
 
     second.kill();
-    second.start(&["--pod-network=direct", "--history-retention=0", "--no-cloud-controller=false"]);
+    second.start(&[
+        "--pod-network=direct",
+        "--history-retention=0",
+        "--no-cloud-controller=false",
+        "--store-quota=2Gi",
+    ]);
     for machine in [first, third, node] {
         machine.wait_for("is ready again");
     }
@@ -125,6 +130,7 @@ fn any_master_changes_a_setting_and_the_others_follow() {
     first.start(&[]);
     let overruled = "master-1 is started with --pod-network vxlan, but follows the cluster";
     first.wait_for(overruled);
+    first.wait_for("--store-quota of 1.0 GiB, but follows the cluster, which has 2.0 GiB");
     eventually("status names the flag", || {
         text(&third.orchestrator(&["status"])).contains(overruled).then_some(())
     });

@@ -293,3 +293,23 @@ fn a_new_store_does_not_make_a_masters_older_disk_current() {
     original.start(&[]);
     assert_eq!(row_on(cluster, original), "new");
 }
+
+/// Its own API server still answers at the address of the link.
+#[test]
+#[ignore = "suite half-failures"]
+fn a_master_whose_link_is_down_is_not_its_own_clone() {
+    if !tests::root("identity::a_master_whose_link_is_down_is_not_its_own_clone") {
+        return;
+    }
+    let cluster = &Machines::up("link-down", 3, 0, &[]);
+    let master = &cluster.masters[2];
+
+    master.sh("ip link set eth0 down");
+    std::thread::sleep(std::time::Duration::from_secs(25));
+    assert!(!master.output().contains("already runs at"), "{}", master.output());
+
+    master.sh("ip link set eth0 up");
+    eventually("the master serves again", || {
+        cluster.via(master).try_kubectl("get nodes").status.success().then_some(())
+    });
+}

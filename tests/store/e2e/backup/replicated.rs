@@ -223,6 +223,51 @@ fn the_backup_goes_on_after_the_leader_is_killed() {
     assert_eq!(site.restored_hash(&format!("--revision={}", hash.0)), hash);
 }
 
+/// Goal: a leader that has never seen its predecessor write does not wait for that one's silence.
+#[test]
+fn a_restarted_member_takes_over_the_backup_at_once() {
+    const WRITES: &str = "this member writes the backup";
+    // The silence would have to last three minutes.
+    const SLOW: &str = "--backup-interval=60s";
+    let site = Site::new();
+    let mut members = Members::new(&site);
+    (0..3).for_each(|nth| members.start(nth, SLOW));
+    let writer = |members: &Members<'_>| {
+        let has_written =
+            |it: &Option<Process>| it.as_ref().is_some_and(|it| it.output().contains(WRITES));
+        eventually("a member writes", || members.running.iter().position(has_written))
+    };
+    let first = writer(&members);
+
+    for nth in (0..3).filter(|nth| *nth != first) {
+        members.running[nth].take().expect("it runs").stop();
+        members.start(nth, SLOW);
+        members.running[nth].as_mut().expect("it runs").wait_for("this cluster is no copy", 0);
+    }
+    members.running[first].take().expect("it runs").kill();
+    writer(&members);
+}
+
+/// Goal: the lag of a backup that fails does not begin anew when all members restart.
+#[test]
+fn the_lag_outlasts_a_restart() {
+    let site = Site::new();
+    let mut server = site.start("data", "");
+    let client = Client::of(&server);
+    client.save("k", "saved");
+    std::fs::rename(site.folder(), site.path("away")).expect("it is there");
+    std::fs::write(site.folder(), "no folder").expect("room");
+    client.put("k", "unsaved");
+    // The leader reports within three seconds after a change is overdue.
+    client.wait_for_metric("lag_seconds", 7.0);
+
+    server.process.stop();
+    server.restart();
+    let restarted = std::time::Instant::now();
+    let is_older = || client.metric("lag_seconds") > restarted.elapsed().as_secs_f64() + 6.0;
+    eventually("the lag is the cluster's", || is_older().then_some(()));
+}
+
 /// Goal: a leader without the flags backs up. While it lacks a secret, every member says so.
 #[test]
 #[ignore = "suite store-backup"]

@@ -115,6 +115,30 @@ fn a_brief_unmount_leaves_no_hole() {
     assert_eq!(value(&site, ""), "mounted");
 }
 
+/// Goal: a restored cluster that cannot tell whether its backup was encrypted writes nothing.
+#[test]
+fn a_damaged_origin_does_not_end_encryption() {
+    let site = Site::new();
+    let passphrase = site.passphrase("secret");
+    Client::of(&site.start("data", &passphrase)).save("k", "first");
+    site.run(&format!("snapshot restore --data-dir=new {passphrase}")).expect("restored");
+    let origin = site.path("new/member/db/backup-origin.json");
+    std::fs::write(&origin, "").expect("the folder is ours");
+
+    let elsewhere = site.path("elsewhere");
+    let flags = format!("--backup-url={} {QUICK}", elsewhere.display());
+    let mut server = site.start_with_only("new", &flags);
+    server.process.wait_for("backup-origin.json", 0);
+    Client::of(&server).wait_for_metric("failing", 1.0);
+    assert_eq!(std::fs::read_dir(&elsewhere).map_or(0, Iterator::count), 0);
+    server.process.stop();
+
+    // The remedy that the message names.
+    let server = site.start_with_only("new", &format!("{flags} {passphrase}"));
+    std::fs::remove_file(&origin).expect("it is there");
+    Client::of(&server).save("k", "second");
+}
+
 /// Goal: a restored cluster stays encrypted, and a corrected passphrase needs no restart.
 #[test]
 fn a_restored_cluster_waits_for_its_passphrase() {

@@ -15,23 +15,24 @@ fn a_cluster_moves_in_and_out() {
     let members = cluster.ctl(0, "member list");
     cluster.stop(0);
     cluster.program = ours;
-    cluster.is_refused(0, "", MIXED);
-    assert!(cluster.dir.path().join("m0/member/snap/db").is_file(), "etcd could go on");
+    cluster.start(0, "").wait_for(MIXED, 0);
     cluster.listed = 4;
     cluster.is_refused(3, "--initial-cluster-state=existing", MIXED);
     cluster.listed = 3;
     cluster.ctl(2, "put k2 two");
-    // Member 0 cannot fetch a compacted write, and needs a snapshot.
-    cluster.ctl(2, "compact 3");
+    // A member that lacks a change of roles needs a snapshot.
+    cluster.ctl(2, "role add reader");
     let before = cluster.header(2);
     (1..3).for_each(|nth| cluster.stop(nth));
 
-    // Member 2 has led etcd last. Without it the others would not even begin an election.
-    cluster.start(0, "");
-    cluster.start(2, "").wait_for("the first election after etcd waits for member", 0);
+    cluster.start(2, "").wait_for("it does not answer", 0);
+    for kept in ["m0/member/snap/db", "m2/member/snap/db"] {
+        assert!(cluster.dir.path().join(kept).is_file(), "etcd could go on");
+    }
     cluster.start(1, "");
     cluster.wait_ready();
     assert_eq!(cluster.get(0, "--prefix k"), "all\ntwo");
+    assert_eq!(cluster.ctl(0, "role list"), "reader");
     assert_eq!(cluster.ctl(0, "member list"), members);
     let after = cluster.header(2);
     assert_eq!(after["cluster_id"], before["cluster_id"]);

@@ -20,16 +20,26 @@ fn restored(restore: &str, start: &str) -> Option<Members> {
     Some(cluster)
 }
 
-/// Stops a member and flips a bit of the value in its database. Returns the alarm that is due.
+/// Stops a member and changes the value in its data, under checksums that fit, as a bug would. Returns
+/// the alarm that is due.
 fn corrupt(cluster: &mut Members, nth: usize) -> String {
+    use store::engine::{Engine, EngineConfig, Identity, Storage};
+
     let alarm = format!("memberID:{} alarm:CORRUPT", cluster.header(nth)["member_id"]);
     cluster.stop(nth);
-    let path = cluster.dir.path().join(format!("m{nth}/member/db/state.redb"));
-    let mut bytes = std::fs::read(&path).expect("a database");
-    while let Some(at) = bytes.windows(8).position(|part| part == b"precious") {
-        bytes[at] ^= 1;
-    }
-    std::fs::write(path, bytes).expect("room");
+    let storage = Storage::Directory(cluster.dir.path().join(format!("m{nth}/member/db")));
+    let mut engine =
+        Engine::open(EngineConfig::new(storage, Identity::default())).expect("a store");
+    let snapshot = engine.reader().consistent_snapshot();
+    let mut receiving = engine.reader().receive(snapshot.head(), None).expect("room");
+    let sent = snapshot.send(receiving.next().clone(), &mut |chunk| {
+        let mut rows = chunk[4..].to_vec();
+        while let Some(at) = rows.windows(8).position(|part| part == b"precious") {
+            rows[at] ^= 1;
+        }
+        receiving.take([&crc32fast::hash(&rows).to_le_bytes()[..], &rows].concat().into())
+    });
+    engine.install(sent.and_then(|()| receiving.finish()).expect("a copy")).expect("room");
     alarm
 }
 

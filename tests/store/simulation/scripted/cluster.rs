@@ -25,8 +25,9 @@ pub(super) struct Member {
     pub(super) raft: Handle,
     pub(super) reader: Reader,
     pub(super) log_disk: Slow<MemoryDisk>,
+    pub(super) data_disk: Slow<MemoryDisk>,
     pub(super) wal: Wal,
-    /// While this is set, applying an entry blocks the Raft thread, as a read from a hung disk does.
+    /// While this is set, applying an entry hangs, as a read from a hung disk does.
     pub(super) blocks: Arc<AtomicBool>,
 }
 
@@ -48,8 +49,10 @@ impl Member {
         let log_disk = Slow::new();
         let log = wal::Config { segment_bytes: SEGMENT_BYTES, cluster: 1, node: id, salt: 3 };
         let wal = Wal::open(Arc::new(log_disk.clone()), log).unwrap();
-        let storage = Storage::Disk(Arc::new(Slow::new()));
-        let engine = Engine::open(EngineConfig::new(storage, Identity::default())).unwrap();
+        let data_disk = Slow::new();
+        let storage = Storage::Disk(Arc::new(data_disk.clone()));
+        let config = EngineConfig::new(storage, Identity::default());
+        let engine = Engine::open(EngineConfig { cache_bytes: 0, ..config }).unwrap();
         let reader = engine.reader();
         let config = RaftConfig {
             id,
@@ -71,7 +74,7 @@ impl Member {
         });
         let raft = raft::start(config, wal.clone(), applier, transport.of(id)).await.unwrap();
         transport.listen(id, raft.clone());
-        Self { id, raft, reader, log_disk, wal, blocks }
+        Self { id, raft, reader, log_disk, data_disk, wal, blocks }
     }
 
     pub(super) async fn put(&self, value: &'static str) -> Revision {

@@ -6,6 +6,7 @@ pub(crate) mod reads;
 pub(crate) mod learners;
 mod snapshots;
 mod disks;
+mod failover;
 mod writes;
 mod stalls;
 mod large_deletes;
@@ -20,7 +21,7 @@ use crate::{child_seed, scenario, spawn};
 pub(crate) const SEEDS: u64 = 3;
 
 /// The processes that a script may start.
-const MEMBERS_MAX: usize = 4;
+const MEMBERS_MAX: usize = 5;
 
 /// Runs a script once for each seed, each in a child, and returns what went wrong in them. In a child
 /// it runs the script and returns nothing.

@@ -19,6 +19,8 @@ use tokio_stream::wrappers::ReceiverStream;
 /// What happens to the calls of one member to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
+    /// They fail at once.
+    Refused,
     /// They wait before they arrive.
     LateRequests,
     /// They arrive, and their answers wait.
@@ -110,6 +112,9 @@ impl Link {
     }
 
     fn callee(&self) -> Result<Arc<dyn PeerHandler>, Unreachable> {
+        if self.has(Fault::Refused) {
+            return Err(self.unreachable("the connection is refused"));
+        }
         let member = self.state.borrow().members.get(&self.to).map(Handle::peer_handler);
         member.and_then(Result::ok).ok_or_else(|| self.unreachable("it is not running"))
     }

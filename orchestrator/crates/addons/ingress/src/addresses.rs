@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::server::Scheme;
 use api::Key;
 use controller_runtime::Cache;
 use controller_runtime::exposure::{self, ADDRESSES_MAX, IngressServer, ReservedPorts};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Node, pod_cidrs};
+use reverse_proxy::Scheme;
 
 /// The addresses at which the host ports of the proxies are reached.
 pub(crate) struct Addresses {

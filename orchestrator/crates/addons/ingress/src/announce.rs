@@ -9,7 +9,6 @@ use serde_json::json;
 use super::Config;
 use super::classes::Classified;
 use super::port_users::{self, EARLIER_USERS, Namespaces, SHARE_PORTS};
-use super::table::Warning;
 use api::kinds::ENDPOINT_SLICE;
 use api::{HasFamily as _, Key, Object};
 use controller_runtime::exposure::{INGRESS_SERVICE, IngressServer};
@@ -18,6 +17,7 @@ use controller_runtime::view::{Index, Node};
 use controller_runtime::{Cache, Error};
 use master_runtime::Api;
 use registry::{DeleteOptions, Subresource};
+use reverse_proxy::Warning;
 
 pub(super) struct Announcer {
     api: Api,

@@ -2,19 +2,14 @@
 //! connections while they change.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Weak};
 
-use k8s_openapi::api::networking::v1::IngressBackend;
-
-use super::upstream::{Protocol, SharedBackend};
 use api::Key;
 use controller_runtime::Cache;
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Index, Service, ip_families};
-
-/// Unlike its IPv4 address, this one of EC2's metadata service is not link-local.
-const EC2_METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
+use k8s_openapi::api::networking::v1::IngressBackend;
+use reverse_proxy::{Protocol, SharedBackend, endpoints, is_routable};
 
 pub(super) struct Backends {
     pub(super) services: Cache<Service>,
@@ -81,17 +76,10 @@ impl Backends {
             return backend.set(backend.current().protocol, Default::default());
         };
         let slices = self.slices.by(Index::Service, &service.to_string());
-        let mut addresses = crate::endpoints::of_port(&slices, families, port, "TCP");
+        let mut addresses = endpoints::of_port(&slices, families, port, "TCP");
         addresses.retain(|address| is_routable(address.ip()));
         backend.set(backend.current().protocol, addresses);
     }
-}
-
-/// The proxy runs in the node's network: a slice must not expose what only the node may reach.
-pub(super) fn is_routable(address: IpAddr) -> bool {
-    // A connection to `::ffff:127.0.0.1` reaches the loopback.
-    let address = address.to_canonical();
-    address != EC2_METADATA && api::kinds::endpoints::validate_endpoint_ip(address).is_none()
 }
 
 #[cfg(test)]

@@ -4,27 +4,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rustls::sign::CertifiedKey;
-use tokio::sync::watch;
-
 use api::kinds::ingress::DEFAULT_ANNOTATION;
 use api::{Key, Status};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::Ingress;
+use reverse_proxy::{Budget, Compiled, Entry, Route, Table, tls};
+use rustls::sign::CertifiedKey;
+use tokio::sync::watch;
 
-use super::backends::Backends;
-use super::budget::Budget;
-use super::changes::{Changed, Changes};
-use super::classes::{Classified, class_of};
-use super::compiled::Compiled;
-use super::secrets::Secrets;
-use super::table::{Entry, Route, Table};
-use super::{claims, tls};
+use crate::backends::Backends;
+use crate::changes::{Changed, Changes};
+use crate::claims;
+use crate::classes::{Classified, class_of};
 use crate::host_owners::{Owners, Source};
+use crate::secrets::Secrets;
 
 pub(super) struct Builder {
     pub(super) table: watch::Sender<Table>,
-    owners: Owners,
+    pub(super) owners: Owners,
     objects: Classified,
     backends: Backends,
     secrets: Secrets,
@@ -44,11 +41,12 @@ impl Builder {
         objects: Classified,
         backends: Backends,
         secrets: Secrets,
-        table: Table,
+        table: watch::Sender<Table>,
+        owners: Owners,
     ) -> Self {
         Self {
-            owners: table.owners.clone(),
-            table: watch::Sender::new(table),
+            owners,
+            table,
             by_class: KeyIndex::of(&objects.ingresses, |ingress| {
                 Some(class_of(ingress).map(str::to_owned))
             }),
@@ -134,6 +132,9 @@ impl Builder {
             self.maybe_unused.extend(old.iter().cloned());
             self.by_reference.replace(&key, old, references(ingress.as_deref()));
             entries.push((key, ingress.map(|ingress| self.entry(ingress))));
+        }
+        for (key, entry) in &entries {
+            claims::set_served(&self.owners, key, entry.as_ref());
         }
         if !entries.is_empty() {
             self.table.send_modify(|table| affected = table.update(entries));

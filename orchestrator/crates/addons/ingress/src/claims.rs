@@ -5,20 +5,12 @@ use std::sync::Arc;
 
 use api::Key;
 use controller_runtime::view::Ingress;
+use reverse_proxy::{Entry, certificate_key, host_key, is_challenge_path, names, tls};
 
-use super::filters::ACME;
-use super::table::{Entry, names};
-use super::tls;
-use crate::host_owners::{Claim, Claimant, Owners, Sharing, Usage, certificate_key, host_key};
+use crate::host_owners::{Claim, Claimant, Owners, Sharing, Usage};
 
 /// The most refused hosts of one Ingress that are reported.
 const REPORTED_MAX: usize = 5;
-
-/// Whether a rule only answers ACME challenges, as those of cert-manager do. Such a rule takes no
-/// host from a wider rule or a Gateway.
-pub(crate) fn is_challenge_path(path: &str) -> bool {
-    path.starts_with(ACME) || path == ACME.trim_end_matches('/')
-}
 
 /// The hosts whose requests an Ingress routes; the empty one stands for any.
 pub(crate) fn routed_hosts(ingress: &Ingress) -> BTreeSet<String> {
@@ -77,8 +69,12 @@ fn claimant(Ingress { meta, .. }: &Ingress) -> Arc<Claimant> {
     })
 }
 
-/// The claims of an Ingress in the routing table.
-pub(super) fn claims(entry: &Entry) -> Vec<Claim> {
+/// Replaces the claims of an Ingress with those of its entry in the routing table.
+pub(super) fn set_served(owners: &Owners, key: &Key, entry: Option<&Entry>) {
+    owners.set_claims("Ingress", key, entry.map(claims).unwrap_or_default());
+}
+
+fn claims(entry: &Entry) -> Vec<Claim> {
     let ingress = &*entry.ingress.source;
     let routed = routed_hosts(ingress);
     let mut named = named_hosts(ingress);

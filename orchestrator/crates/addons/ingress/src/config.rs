@@ -4,9 +4,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use api::{IpFamily, IpRange, Ips};
+use api::{HasFamily as _, IpFamily, IpRange, Ips};
 
-use crate::{AcmeConfig, Traffic};
+use crate::acme::Config as AcmeConfig;
+use crate::reports::Reports;
 
 /// Where the proxy listens, and what applies to all its routes.
 #[derive(Clone)]
@@ -15,12 +16,16 @@ pub struct Config {
     pub listen: IpAddr,
     /// The addresses at which clients and nodes reach the proxy.
     pub advertise: Ips,
+    /// The master's addresses on the pod network, if the nodes come there instead of to `advertise`.
+    pub pod_network_addresses: Option<Ips>,
     pub http_port: u16,
     pub https_port: u16,
     /// The node that it runs on. The other nodes forward to it only while that one is ready.
     pub node_name: Option<String>,
     /// Only a master serves Gateways, for which it needs `node_name`, and manages certificates.
     pub is_master: bool,
+    /// Whether the cluster has turned the built-in load balancer off.
+    pub is_balancer_disabled: bool,
     /// The cluster's issuer of certificates, if it has one.
     pub acme: Option<AcmeConfig>,
     /// The proxies that may say who their client is.
@@ -35,8 +40,24 @@ pub struct Config {
     pub logs_by_default: bool,
     /// The DNS domain of Services, such as `cluster.local`.
     pub cluster_domain: String,
-    /// Where requests are counted.
-    pub traffic: Arc<Traffic>,
+    /// Where requests are counted, and warnings are kept.
+    pub reports: Arc<Reports>,
+}
+
+impl Config {
+    pub(crate) fn for_proxy(&self) -> reverse_proxy::Config {
+        reverse_proxy::Config {
+            trusted_proxies: self.trusted_proxies.clone(),
+            proxy_protocol: self.proxy_protocol,
+            accepts_relays: self.accepts_relays,
+            is_on_pod_network: self.pod_network_addresses.is_some(),
+            access_log_dir: self.access_log_dir.clone(),
+            logs_by_default: self.logs_by_default,
+            cluster_domain: self.cluster_domain.clone(),
+            primary_family: self.advertise.primary().family(),
+            traffic: Arc::clone(&self.reports.traffic),
+        }
+    }
 }
 
 impl Default for Config {
@@ -45,10 +66,12 @@ impl Default for Config {
         Self {
             listen: IpFamily::V4.loopback(),
             advertise: IpFamily::V4.loopback().into(),
+            pod_network_addresses: None,
             http_port: 80,
             https_port: 443,
             node_name: None,
             is_master: false,
+            is_balancer_disabled: false,
             acme: None,
             trusted_proxies: Vec::new(),
             proxy_protocol: false,
@@ -56,7 +79,7 @@ impl Default for Config {
             access_log_dir: None,
             logs_by_default: false,
             cluster_domain: String::new(),
-            traffic: Arc::default(),
+            reports: Arc::default(),
         }
     }
 }

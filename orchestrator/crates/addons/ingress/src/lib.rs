@@ -1,41 +1,34 @@
-//! The built-in reverse proxy, with the controllers of Ingresses, Gateways and their certificates.
+//! The controllers of Ingresses, Gateways and their certificates. They drive the [`reverse_proxy`].
 //!
 //! ```text
-//! Ingresses ── builder ──▶ table ── actions ──┐
-//! Gateways ─── gateway ──▶ router, attached ──┤ model
-//!                                             ▼
-//!    client ──▶ server ──▶ connection ──▶ forward, filters ──▶ upstream ──▶ pod
+//! Ingresses ── builder ──▶ table ──────────────┐
+//! Gateways ─── gateway ──▶ listeners, routes ──┼──▶ reverse_proxy
+//! Secrets ──── acme ─────▶ challenges ─────────┘
 //! ```
 //!
 //! [`run`] has three tasks. Its own follows the Ingresses and holds the machine's two ports,
 //! `gateway` follows the Gateway API, and `acme` orders certificates for both. All three ask
 //! `host_owners` which namespace may use a host name.
 //!
-//! A change replaces the routes that it concerns; connections on both sides stay. Ports are bound
-//! only while an object needs them, and the proxy's threads start with the first one. All that
-//! traffic holds is charged to one budget, the `capacity`.
+//! Ports are bound only while an object needs them, and the proxy's threads start with the first one.
 //!
 //! Every master runs a proxy, and `announce`s where it listens. The other nodes have no TLS keys:
 //! their Service proxies forward the ports to the masters. One elected master `publish`es.
 
-// What all parts share.
+// What all controllers share.
 mod config;
 mod host_owners;
-mod model;
+mod reports;
 mod router;
 
 // The controller of Ingresses: from objects to the routing table.
-mod actions;
-mod annotations;
 mod backends;
-mod budget;
 mod builder;
 mod changes;
 mod claims;
 mod classes;
-mod compiled;
 mod secrets;
-mod table;
+mod warnings;
 
 // The machine's ports, and the addresses that are published.
 mod addresses;
@@ -44,59 +37,9 @@ mod load_balancers;
 mod port_users;
 mod publish;
 
-// The controller of Gateways, and its routes in the proxy.
-mod attached;
+// The controllers of Gateways and of certificates.
 mod gateway;
-mod targets;
-
-// The controller of certificates.
 mod acme;
-
-// The proxy: a client's connection.
-mod client_socket;
-mod connection;
-mod http2;
-mod port;
-mod preface;
-mod receive_buffer;
-mod relay;
-mod remote;
-mod server;
-mod tls;
-mod udp;
-
-// The proxy: a request, its rule and its guards.
-mod basic_auth;
-mod body;
-mod cors;
-mod delivery;
-mod external_auth;
-mod filters;
-mod forward;
-mod headers;
-mod matching;
-mod path;
-mod request_target;
-mod validation;
-
-// The proxy: the way to a backend.
-mod attempts;
-mod backend_socket;
-mod backend_tls;
-mod balance;
-mod endpoints;
-mod failure;
-mod mirror;
-mod replay;
-mod upstream;
-
-// What traffic holds, and what is recorded of it.
-mod access_log;
-mod capacity;
-mod inspect;
-mod recent_failures;
-mod record;
-mod traffic;
 
 #[cfg(test)]
 mod simulation;
@@ -108,7 +51,6 @@ use std::convert::Infallible;
 use std::io;
 use std::time::{Duration, Instant};
 
-use base::tls::Acceptor;
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -123,19 +65,17 @@ use classes::Classified;
 use controller_runtime::exposure::IngressServer;
 use controller_runtime::view::{Ingress, Node, ObjectRef};
 use controller_runtime::{Cache, Controller as _, Severity};
+use host_owners::Owners;
 use load_balancers::LoadBalancers;
 use master_runtime::Context;
-use port::{Ingresses, Port};
 use publish::Publisher;
-use router::Router;
+use reverse_proxy::{Inputs, Scheme, Socket, Warning};
+use router::{Router, is_restarting};
 use secrets::Secrets;
-use server::{Scheme, Socket};
-use table::{Table, Warning};
-use tasks::Run;
 
 pub use acme::Config as AcmeConfig;
 pub use config::Config;
-pub use traffic::Traffic;
+pub use reports::Reports;
 
 /// Bounds of the delay between two updates, which batches the changes in between.
 const BATCH: Duration = Duration::from_millis(2);
@@ -152,8 +92,16 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Serves until the context stops. `bound` is dropped after the first attempt to bind the ports.
 #[tasks::boxed]
 pub async fn run(context: Context, config: Config, bound: oneshot::Sender<()>) -> io::Result<()> {
-    let challenges = config.acme.is_some().then(|| acme::follow_challenges(&context));
-    let router = Router::new(&context, config.clone(), challenges);
+    let caches = &context.caches;
+    let inputs = Inputs {
+        challenges: config.acme.is_some().then(|| acme::follow_challenges(&context)),
+        services: caches.get(),
+        slices: caches.get(),
+        nodes: caches.get(),
+        namespaces: caches.get(),
+        ..Inputs::default()
+    };
+    let router = Router::new(&config, Owners::default(), inputs);
     if config.is_master {
         start_controllers(&context, &config, &router);
     }
@@ -191,9 +139,15 @@ async fn serve(
     let secrets = Secrets::new(caches.any(&SECRET), context.registry.clone());
     let objects = Classified::new(&context);
     let owners = router.owners().clone();
-    let table = Table::new(owners.clone(), config.https_port);
-    let mut proxy = Proxy {
-        builder: Builder::new(objects.clone(), backends, secrets, table),
+    let proxy = router.proxy.clone();
+    let mut controller = IngressController {
+        builder: Builder::new(
+            objects.clone(),
+            backends,
+            secrets,
+            router.table.clone(),
+            owners.clone(),
+        ),
         context: &context,
         objects,
         nodes: caches.get(),
@@ -203,11 +157,10 @@ async fn serve(
         balancers: LoadBalancers::new(caches.get(), &caches.get(), config.clone()),
         config,
         router,
-        acceptor: None,
         sockets: BTreeMap::new(),
         port_warnings: Vec::new(),
     };
-    proxy.announcer.server.accepts_relays = proxy.config.accepts_relays;
+    controller.announcer.server.accepts_relays = controller.config.accepts_relays;
 
     let stop = context.token();
     if stop.run_until_cancelled(context.caches.synced()).await.is_none() {
@@ -223,10 +176,10 @@ async fn serve(
     });
 
     let drained = CancellationToken::new();
-    let logging = access_log::write(proxy.router.shared(), drained.clone()).map(Ok);
+    let logging = proxy.write_access_log(drained.clone()).map(Ok);
     let serving = async {
-        stop.run_until_cancelled(proxy.follow(bound)).await;
-        proxy.shut_down().await;
+        stop.run_until_cancelled(controller.follow(bound)).await;
+        controller.shut_down().await;
         drained.cancel();
         Ok(())
     };
@@ -265,7 +218,7 @@ async fn withdraw_ingresses(
 }
 
 /// Keeps the routing table and the listeners in sync with the objects.
-struct Proxy<'a> {
+struct IngressController<'a> {
     context: &'a Context,
     objects: Classified,
     nodes: Cache<Node>,
@@ -278,25 +231,23 @@ struct Proxy<'a> {
     builder: Builder,
     balancers: LoadBalancers,
     router: Router,
-    /// Made with the first socket.
-    acceptor: Option<Acceptor>,
     sockets: BTreeMap<Scheme, Socket>,
     /// The warnings about the ports, which every Ingress gets.
     port_warnings: Vec<Warning>,
 }
 
-impl Drop for Proxy<'_> {
+impl Drop for IngressController<'_> {
     fn drop(&mut self) {
-        self.router.stop();
-        self.config.traffic.live.warnings.lock().clear();
+        self.router.proxy.stop();
+        self.config.reports.warnings.lock().clear();
     }
 }
 
-impl Proxy<'_> {
+impl IngressController<'_> {
     async fn follow(&mut self, bound: oneshot::Sender<()>) -> Infallible {
         let changes = self.subscribe();
         let mut bound = Some(bound);
-        let mut challenges = self.router.shared().challenges.clone();
+        let mut challenges = self.router.challenges.clone();
         self.router.owners().loaded().await;
         self.router.released().await;
         loop {
@@ -304,7 +255,9 @@ impl Proxy<'_> {
             for object in changes.take() {
                 self.builder.note(&object);
                 self.balancers.note(&object);
-                self.router.note(&object);
+                if let Changed::Service(key) | Changed::Slices(key) = &object {
+                    self.router.proxy.update_endpoints(key);
+                }
             }
             let complete = self.update().await;
             drop(bound.take());
@@ -319,21 +272,21 @@ impl Proxy<'_> {
 
     /// Leaves the published addresses, and then lets the connections end.
     async fn shut_down(&mut self) {
-        self.router.begin_draining();
+        self.router.proxy.begin_draining();
         if !is_restarting() {
             // After a failure the nodes find out when this one is no longer ready.
             let _ = tokio::time::timeout(LEAVE_TIMEOUT, Box::pin(self.announcer.leave())).await;
         }
         let of_ingresses = !self.sockets.is_empty() && self.announcer.has_others();
-        if of_ingresses || self.router.has_sockets() && self.nodes.len() > 1 {
+        if of_ingresses || self.router.proxy.has_sockets() && self.nodes.len() > 1 {
             tokio::time::sleep(LINGER).await;
         }
         self.sockets.clear();
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.router.drain()).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.router.proxy.drain()).await;
     }
 
     fn subscribe(&self) -> Changes {
-        let changes = self.router.changes();
+        let changes = self.router.changes.clone();
         self.builder.subscribe(&changes);
         let nodes = changes.clone();
         let own = self.announcer.server.node.clone();
@@ -414,7 +367,8 @@ impl Proxy<'_> {
     /// The load balancer to which a port is left. Once the port serves hosts, it is given up only
     /// for another controller in a namespace that an administrator has chosen.
     fn conflicting_service(&self, port: u16) -> Option<Key> {
-        let has_other = self.objects.has_other();
+        // Another balancer gives a Service an address of its own, and needs no port of the nodes.
+        let has_other = self.objects.has_other() && !self.config.is_balancer_disabled;
         let is_free = !self.announcer.is_announced(port);
         let chosen = port_users::chosen(&self.objects);
         let yields_to = |namespace: &str| has_other && (is_free || chosen.contains(namespace));
@@ -422,11 +376,10 @@ impl Proxy<'_> {
     }
 
     fn is_needed(&self, scheme: Scheme) -> bool {
-        let shared = self.router.shared();
-        let challenges = shared.challenges.as_ref();
+        let challenges = self.router.challenges.as_ref();
         let has_challenges = challenges.is_some_and(|challenges| !challenges.borrow().is_empty());
         self.builder.table.borrow().keys().next().is_some()
-            || self.router.listeners(scheme).any().is_some()
+            || self.router.proxy.has_shared_listeners(scheme)
             || scheme == Scheme::Http && has_challenges
     }
 
@@ -434,23 +387,9 @@ impl Proxy<'_> {
         if self.sockets.contains_key(&scheme) {
             return Ok(());
         }
-        let table = self.builder.table.subscribe();
         let address = (self.config.listen, port).into();
-        let socket = self.router.with_server(|server| {
-            let acceptor = match &self.acceptor {
-                Some(acceptor) => acceptor.clone(),
-                None => {
-                    let acceptor = tls::acceptor(table.clone())?;
-                    let table = table.clone();
-                    server.sweep(move || table.borrow().backends());
-                    self.acceptor.insert(acceptor).clone()
-                }
-            };
-            let ingresses = Some(Ingresses { scheme, port_header: port.into(), table, acceptor });
-            let shared = self.router.shared();
-            let listeners = self.router.listeners(scheme).clone();
-            server.listen_tcp(address, Port { shared, ingresses, listeners })
-        })?;
+        let proxy = &self.router.proxy;
+        let socket = proxy.open(address, proxy.host_port(scheme, port)?)?;
         logging::info!(%address, scheme = scheme.name(), "serving Ingresses");
         self.sockets.insert(scheme, socket);
         Ok(())
@@ -467,29 +406,19 @@ impl Proxy<'_> {
 
     /// Records an event for each warning that is new.
     fn report(&self, key: Key) {
-        let mut present = self.config.traffic.live.warnings.lock();
+        let mut present = self.config.reports.warnings.lock();
         let reported = present.remove(&key).unwrap_or_default();
         let table = self.builder.table.borrow();
         let Some(entry) = table.get(&key) else { return };
-        let mut warnings = table.warnings(entry);
+        let mut warnings = warnings::of(&table, self.router.owners(), entry);
 
         warnings.extend(self.port_warnings.iter().cloned());
         for (reason, message) in warnings.difference(&reported) {
             let about = ObjectRef::to(&*entry.ingress.source);
             let severity =
-                if *reason == table::HOST_SHARED { Severity::Normal } else { Severity::Warning };
+                if *reason == warnings::HOST_SHARED { Severity::Normal } else { Severity::Warning };
             self.context.events.report(Publisher::NAME, &about, severity, reason, message.clone());
         }
         present.insert(key, warnings);
     }
-}
-
-/// Whether the component stops because it has failed. Its ports then stay announced for the next
-/// run, so that they do not go to a Service that waits for them.
-fn is_restarting() -> bool {
-    Run::current().is_some_and(|run| run.has_failed())
-}
-
-fn scheme_of(ingress: &Ingress) -> Scheme {
-    if ingress.spec.tls.as_ref().is_none_or(Vec::is_empty) { Scheme::Http } else { Scheme::Https }
 }

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::classes::{Classified, is_ours};
-use super::table::Warning;
+use super::classes::Classified;
 use api::kinds::{POD, SERVICE};
 use api::validate::error::list;
 use api::{Object, Status};
 use registry::{ListOptions, Registry, codec};
+use reverse_proxy::Warning;
 use store_client::Txn;
 
 /// On an IngressClass, the administrator's list. On a proxy's slice, the whole list for the nodes.
@@ -21,7 +21,6 @@ pub(super) const SHARE_PORTS: &str = "orchestrator.local/share-ports-with";
 pub(super) const EARLIER_USERS: &str = "orchestrator.local/earlier-port-users";
 /// The store's copy of [`EARLIER_USERS`], which outlasts the slices.
 const SAVED_KEY: &str = "/orchestrator/earlier-port-users";
-const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
 /// Keeps the annotations within the size that an object may have.
 const NAMESPACES_MAX: usize = 1000;
 /// The most namespaces that a warning names.
@@ -37,16 +36,12 @@ pub(super) fn join(namespaces: &Namespaces) -> String {
     Vec::from_iter(namespaces.iter().take(NAMESPACES_MAX).map(String::as_str)).join(",")
 }
 
-/// `kube-system`, and the namespaces that IngressClasses name. No team can write a class.
+/// The namespaces that IngressClasses name. No team can write a class. Installing a controller is no
+/// consent, not even in `kube-system`: it would take down every site that the proxy serves.
 pub(super) fn chosen(objects: &Classified) -> Namespaces {
-    let mut namespaces = parse("kube-system");
-    for class in objects.classes.list() {
-        namespaces.extend(parse(class.meta.annotation(SHARE_PORTS).unwrap_or_default()));
-        if !is_ours(&class) {
-            namespaces.extend(class.meta.annotation(HELM_NAMESPACE).map(str::to_owned));
-        }
-    }
-    namespaces
+    let classes = objects.classes.list();
+    let lists = classes.iter().filter_map(|class| class.meta.annotation(SHARE_PORTS));
+    lists.flat_map(parse).collect()
 }
 
 /// The earlier users that all the proxies' lists have; `None` without a list. So no proxy brings
@@ -163,11 +158,11 @@ mod tests {
     }
 
     #[test]
-    fn the_class_of_another_controller_names_its_namespaces() {
+    fn a_helm_release_gets_the_ports_only_by_consent() {
         let objects = Classified::default();
-        let annotations = json!({HELM_NAMESPACE: "traefik", SHARE_PORTS: "a, b"});
+        let annotations = json!({"meta.helm.sh/release-namespace": "traefik", SHARE_PORTS: "a, b"});
         let class = json!({"metadata": {"name": "other", "annotations": annotations}});
         objects.classes.put(serde_json::from_str(&class.to_string()).expect("a class"));
-        assert_eq!(join(&chosen(&objects)), "a,b,kube-system,traefik");
+        assert_eq!(join(&chosen(&objects)), "a,b");
     }
 }

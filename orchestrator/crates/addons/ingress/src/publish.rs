@@ -21,12 +21,11 @@ use controller_runtime::{
 };
 use master_runtime::{Api, Context};
 use registry::Subresource;
+use reverse_proxy::{Scheme, scheme_of};
 
 use super::addresses::Addresses;
 use super::claims;
 use super::classes::{CONTROLLER, Classified, class_of, is_ours};
-use super::scheme_of;
-use super::server::Scheme;
 use crate::host_owners::Owners;
 
 const CLASS: &str = "orchestrator";

@@ -5,13 +5,11 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::sign::CertifiedKey;
 
-use super::annotations::Auth;
-use super::basic_auth::Users;
-use super::tls;
 use api::kinds::SECRET;
 use api::{Key, Object, Status, bytes};
 use controller_runtime::AnyCache;
 use registry::Registry;
+use reverse_proxy::{Auth, Users, tls};
 
 pub(super) struct Secrets {
     /// The metadata of all Secrets.

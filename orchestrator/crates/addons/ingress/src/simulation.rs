@@ -3,51 +3,29 @@
 use std::io;
 use std::sync::Arc;
 
-use tokio::sync::watch;
-
 use api::Key;
-use controller_runtime::Cache;
 use controller_runtime::view::Ingress;
+use reverse_proxy::model::Origin;
+use reverse_proxy::{Budget, Compiled, Entry, Inputs, Owner, Port, Route, Scheme, tls};
 
-use super::budget::Budget;
-use super::compiled::Compiled;
-use super::model::Origin;
-use super::port::{Ingresses, Owner, Port};
-use super::router::Router;
-use super::server::Scheme;
-use super::table::{Entry, Route, Table};
-use super::targets::Targets;
-use super::{Config, builder, claims, tls};
+use crate::config::Config;
 use crate::host_owners::Owners;
+use crate::router::Router;
+use crate::{builder, claims};
 
 /// A proxy whose Ingresses have no backends. A Secret's name is the host name in its certificate.
 pub(crate) struct Simulation {
     pub(crate) router: Router,
-    table: watch::Sender<Table>,
     /// For HTTP and for HTTPS.
     ports: [Port; 2],
 }
 
 impl Simulation {
     pub(crate) fn new(owners: Owners) -> io::Result<Self> {
-        let table = watch::Sender::new(Table::new(owners.clone(), 443));
-        let targets = Targets::new(Cache::default(), Cache::default());
-        let config = Config::default();
-        let router =
-            Router::with_caches(targets, &Cache::default(), Cache::default(), config, owners, None);
-
-        let acceptor = tls::acceptor(table.subscribe())?;
-        let ports = [Scheme::Http, Scheme::Https].map(|scheme| Port {
-            shared: router.shared(),
-            listeners: router.listeners(scheme).clone(),
-            ingresses: Some(Ingresses {
-                scheme,
-                port_header: 0.into(),
-                table: table.subscribe(),
-                acceptor: acceptor.clone(),
-            }),
-        });
-        Ok(Self { router, table, ports })
+        let router = Router::new(&Config::default(), owners, Inputs::default());
+        let http = router.proxy.host_port(Scheme::Http, 80)?;
+        let https = router.proxy.host_port(Scheme::Https, 443)?;
+        Ok(Self { router, ports: [http, https] })
     }
 
     /// Adds, replaces or removes an Ingress. One that names a class is another controller's.
@@ -72,7 +50,8 @@ impl Simulation {
             });
             entry
         });
-        self.table.send_modify(|table| _ = table.update(vec![(key.clone(), entry)]));
+        claims::set_served(self.router.owners(), key, entry.as_ref());
+        self.router.table.send_modify(|table| _ = table.update(vec![(key.clone(), entry)]));
     }
 
     /// Names the Ingress or the listener whose certificate a client gets; `None` for the default.
@@ -82,7 +61,7 @@ impl Simulation {
             return Some(prepared.listener.id.to_string());
         }
 
-        let table = self.table.borrow();
+        let table = self.router.table.borrow();
         let served = table.certificate(host)?;
         let has_it = |entry: &Entry| entry.certificates().any(|(_, it)| Arc::ptr_eq(it, &served));
         let key = table.keys().find(|key| table.get(key).is_some_and(has_it))?;
@@ -95,7 +74,7 @@ impl Simulation {
         let path = path.as_bytes();
         match port.owner_of_request(host, path)? {
             Owner::Ingresses(_) => {
-                let routes = self.table.borrow().routes(host);
+                let routes = self.router.table.borrow().routes(host);
                 let ingress = Arc::clone(&routes.find(path)?.ingress.source);
                 let tls = if routes.has_tls(&ingress) { " with TLS" } else { "" };
                 Some(format!("Ingress {}{tls}", ingress.meta.key()))

@@ -5,17 +5,15 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt as _, Empty};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http_body_util::BodyExt as _;
 
 use api::Key;
 use api::kinds::NODE;
 use registry::Registry;
-use registry::dial::{Io, Stream};
+use registry::dial::Stream;
+use streams::http1;
 use streams::upgrade::FROM_MASTER;
 use volume_files::remote::{Connection, PATH, PROTOCOL};
 use volume_files::{Error, ErrorKind, Progress, Result, Sink, Source, Summary};
@@ -165,38 +163,27 @@ impl Route {
     }
 }
 
-/// Upgrades an HTTP connection to the copy protocol. It is generic because rustc cannot prove the
-/// future `Send` for a boxed stream.
+/// Upgrades an HTTP connection to the copy protocol.
 #[tasks::boxed]
-async fn upgrade<S: Io + 'static>(
-    stream: S,
-    path: String,
-) -> Result<TokioIo<hyper::upgrade::Upgraded>> {
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(unavailable)?;
+async fn upgrade(stream: impl http1::Stream, path: String) -> Result<http1::Upgraded> {
     let request = Request::post(path).header(HOST, "kubelet").header(UPGRADE, PROTOCOL);
     let request = request.header(CONNECTION, format!("Upgrade, {FROM_MASTER}"));
-    let request = request.body(Empty::<Bytes>::new()).map_err(Error::invalid)?;
+    let request = request.body(String::new()).map_err(Error::invalid)?;
 
-    let upgrading = async move {
-        let response = sender.send_request(request).await.map_err(unavailable)?;
-        let code = response.status();
-        if code == StatusCode::SWITCHING_PROTOCOLS {
-            return hyper::upgrade::on(response).await.map(TokioIo::new).map_err(unavailable);
-        }
+    let mut response = http1::connect(stream).send(request).await.map_err(unavailable)?;
+    let code = response.status();
+    if code == StatusCode::SWITCHING_PROTOCOLS {
+        return http1::upgraded(&mut response).await.map_err(unavailable);
+    }
 
-        let mut body = response.into_body();
-        let mut text = Vec::new();
-        while text.len() < REFUSAL_MAX
-            && let Some(Ok(frame)) = body.frame().await
-        {
-            text.extend(frame.into_data().unwrap_or_default());
-        }
-        Err(refusal(code.as_u16(), &String::from_utf8_lossy(&text)))
-    };
-
-    // A failure of the connection also fails the request.
-    tokio::join!(upgrading, connection.with_upgrades()).0
+    let mut body = response.into_body();
+    let mut text = Vec::new();
+    while text.len() < REFUSAL_MAX
+        && let Some(Ok(frame)) = body.frame().await
+    {
+        text.extend(frame.into_data().unwrap_or_default());
+    }
+    Err(refusal(code.as_u16(), &String::from_utf8_lossy(&text)))
 }
 
 /// The error for a kubelet's text, or for an API server's `Status`.

@@ -12,7 +12,7 @@ const DATA: &[&str] = &["--data-dir", "--name", "--config"];
 const STORE: &[&str] = &["--store-endpoints", "--store-cacert", "--store-cert", "--store-key"];
 
 /// The commands that work on the files of the machine that they run on.
-const ON_FILES: &str = "down, status, env, enter, cluster-reset, node rejoin, node accept-disk, \
+const ON_FILES: &str = "down, status, settings, env, enter, cluster-reset, node rejoin, node accept-disk, \
     snapshot ls, snapshot restore, image pull, image import, image ls, image rm, image prune";
 /// They have a data directory, but no `--name` that stands for it.
 const WITHOUT_NAME: &str = "image import, snapshot save, machine, federation";

@@ -61,6 +61,7 @@ macro_rules! debug {
 /// The former and the present target of modules and crates that have moved, with all below them.
 const MOVED_TARGETS: &[(&str, &str)] = &[
     ("orchestrator::apiclient", "orchestrator::user_client"),
+    ("orchestrator::apiserver::flow_control", "orchestrator::apiserver::limits::flow_control"),
     ("orchestrator::client", "orchestrator::controller_runtime"),
     ("orchestrator::client::backend::stored", "orchestrator::master_runtime::backend::ranges"),
     ("orchestrator::client::election", "orchestrator::master_runtime::election"),
@@ -113,6 +114,10 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
     ("orchestrator::cluster_store", "orchestrator::admin::datastore"),
     ("orchestrator::gateway", "orchestrator::ingress::gateway"),
     ("orchestrator::image_registry", "orchestrator::pushed_images"),
+    ("orchestrator::ingress", "orchestrator::reverse_proxy"),
+    ("orchestrator::ingress::access_log", "orchestrator::reverse_proxy::traffic::access_log"),
+    ("orchestrator::ingress::attempts", "orchestrator::reverse_proxy::forward::attempts"),
+    ("orchestrator::ingress::record", "orchestrator::reverse_proxy::exchange::record"),
     ("orchestrator::log_archive", "orchestrator::pod_logs::archive"),
     ("orchestrator::log_sink", "orchestrator::pod_logs::sink"),
     ("orchestrator::members", "orchestrator::admin::members"),

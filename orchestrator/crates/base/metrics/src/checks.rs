@@ -46,12 +46,11 @@ impl Checks {
         for (&(check, endpoint), tally) in &*self.0.lock() {
             let name = ("name", check);
             let endpoint = ("type", endpoint);
-            let help = "Whether a check passed when it last ran.";
             let last = tally.passed_last;
-            page.sample("kubernetes_healthcheck", help, &[name, endpoint], u8::from(last).into());
+            page.sample("kubernetes_healthcheck", &[name, endpoint], u8::from(last).into());
             for (status, count) in [("success", tally.successes), ("error", tally.errors)] {
                 let labels = [name, ("status", status), endpoint];
-                page.sample("kubernetes_healthchecks_total", "Runs of a check.", &labels, count);
+                page.sample("kubernetes_healthchecks_total", &labels, count);
             }
         }
         page

@@ -95,17 +95,17 @@ mod tests {
         runs.clone().with(["x", "y"]).inc();
         seconds.with(["x"]).observe(0.5);
         let mut page = Page::default();
-        page.include("runs", "Runs", runs);
-        page.include("seconds", "Times", seconds);
-        page.include("unused", "Nothing", GaugeVec::new(["a"]));
+        page.include("workqueue_adds_total", runs);
+        page.include("workqueue_work_duration_seconds", seconds);
+        page.include("workqueue_depth", GaugeVec::new(["a"]));
         let text = page.into_text();
         let samples: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
         let expected = [
-            r#"runs_total{a="x",b="y"} 2"#,
-            r#"seconds_bucket{a="x",le="1"} 1"#,
-            r#"seconds_bucket{a="x",le="+Inf"} 1"#,
-            r#"seconds_sum{a="x"} 0.5"#,
-            r#"seconds_count{a="x"} 1"#,
+            r#"workqueue_adds_total{a="x",b="y"} 2"#,
+            r#"workqueue_work_duration_seconds_bucket{a="x",le="1"} 1"#,
+            r#"workqueue_work_duration_seconds_bucket{a="x",le="+Inf"} 1"#,
+            r#"workqueue_work_duration_seconds_sum{a="x"} 0.5"#,
+            r#"workqueue_work_duration_seconds_count{a="x"} 1"#,
         ];
         assert_eq!(samples, expected);
     }

@@ -2,8 +2,9 @@
 //!
 //! Each component writes a [`Page`] of its own for each scrape, so that no series appears under two
 //! jobs although the components share a process. What it counts between scrapes is in its own
-//! [`Registry`].
+//! [`Registry`]. The [`catalog`] describes every metric.
 
+pub mod catalog;
 mod checks;
 mod histogram;
 mod labelled;
@@ -51,7 +52,7 @@ impl Page {
         let mut page = Self::default();
         process::report(&mut page);
         let labels = [("git_version", GIT_VERSION), ("major", "1"), ("minor", "37")];
-        page.sample("kubernetes_build_info", "The version of Kubernetes.", &labels, 1.0);
+        page.sample("kubernetes_build_info", &labels, 1.0);
         page
     }
 
@@ -59,38 +60,32 @@ impl Page {
     pub fn with_start_time() -> Self {
         let mut page = Self::default();
         process::report(&mut page);
-        page.samples.values.retain(|(name, _), _| *name == "process_start_time_seconds");
+        page.samples.values.retain(|name, _| *name == "process_start_time_seconds");
         page
     }
 
-    /// Adds a metric that the component keeps between scrapes. A counter's name gets `_total`, and
-    /// `help` a full stop.
-    pub fn include(&mut self, name: &str, help: &str, metric: impl Metric) {
-        self.kept.register(name, help, metric);
+    /// Adds a metric that the component keeps between scrapes.
+    pub fn include(&mut self, name: &str, metric: impl Metric) {
+        // The encoder adds `_total` to the name of a counter, and a full stop to the help.
+        let help = catalog::help(name, metric.metric_type()).trim_end_matches('.');
+        self.kept.register(name.trim_end_matches("_total"), help, metric);
     }
 
     /// Adds a value that was read for this scrape: a counter if `name` ends in `_total`, else a
     /// gauge.
-    pub fn sample(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        labels: &[(&'static str, &str)],
-        value: f64,
-    ) {
-        self.samples.values.entry((name, help)).or_default().push((owned(labels), value));
+    pub fn sample(&mut self, name: &'static str, labels: &[(&'static str, &str)], value: f64) {
+        self.samples.values.entry(name).or_default().push((owned(labels), value));
     }
 
     /// Adds one series of a histogram whose labels are not static text.
     pub fn histogram(
         &mut self,
         name: &'static str,
-        help: &'static str,
         labels: &[(&'static str, &str)],
         histogram: &Histogram,
     ) {
         let series = (owned(labels), histogram.clone());
-        self.samples.histograms.entry((name, help)).or_default().push(series);
+        self.samples.histograms.entry(name).or_default().push(series);
     }
 
     /// The page in the format of [`CONTENT_TYPE`].
@@ -103,8 +98,8 @@ impl Page {
 }
 
 type Labels = Vec<(&'static str, String)>;
-/// The series of each name and help.
-type ByName<T> = BTreeMap<(&'static str, &'static str), Vec<(Labels, T)>>;
+/// The series of each name.
+type ByName<T> = BTreeMap<&'static str, Vec<(Labels, T)>>;
 
 fn owned(labels: &[(&'static str, &str)]) -> Labels {
     labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect()
@@ -118,9 +113,10 @@ struct Samples {
 
 impl Collector for Samples {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        for ((name, help), series) in &self.values {
+        for (name, series) in &self.values {
             let counter = name.strip_suffix("_total");
             let kind = if counter.is_some() { MetricType::Counter } else { MetricType::Gauge };
+            let help = catalog::help(name, kind);
             let mut family =
                 encoder.encode_descriptor(counter.unwrap_or(name), help, None, kind)?;
             for (labels, value) in series {
@@ -131,7 +127,8 @@ impl Collector for Samples {
                 }
             }
         }
-        for ((name, help), series) in &self.histograms {
+        for (name, series) in &self.histograms {
+            let help = catalog::help(name, MetricType::Histogram);
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
             for (labels, histogram) in series {
                 histogram.encode(family.encode_family(labels)?)?;
@@ -148,16 +145,16 @@ mod tests {
     #[test]
     fn samples_of_one_name_stand_together_and_labels_stay_text() {
         let mut page = Page::default();
-        page.sample("b_total", "Bs.", &[("image", "a\"b\n")], 2.0);
-        page.sample("a", "As.", &[], 0.5);
-        page.sample("b_total", "Bs.", &[("image", "c")], 3.0);
-        let expected = r#"# HELP a As.
-# TYPE a gauge
-a 0.5
-# HELP b_total Bs.
-# TYPE b_total counter
-b_total{image="a\"b\n"} 2.0
-b_total{image="c"} 3.0
+        page.sample("prober_probe_total", &[("image", "a\"b\n")], 2.0);
+        page.sample("container_threads", &[], 0.5);
+        page.sample("prober_probe_total", &[("image", "c")], 3.0);
+        let expected = r#"# HELP container_threads Threads.
+# TYPE container_threads gauge
+container_threads 0.5
+# HELP prober_probe_total Probes by their result.
+# TYPE prober_probe_total counter
+prober_probe_total{image="a\"b\n"} 2.0
+prober_probe_total{image="c"} 3.0
 "#;
         assert_eq!(page.into_text(), expected);
     }

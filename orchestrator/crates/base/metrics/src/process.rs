@@ -17,16 +17,16 @@ pub(super) fn report(page: &mut Page) {
     let sum = |a: Option<f64>, b: Option<f64>| Some(a? + b?);
     let resident = field(24).zip(unit(SysconfVar::PAGE_SIZE)).map(|(pages, size)| pages * size);
     let open = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
-    for (name, help, value) in [
-        ("process_cpu_seconds_total", "User and system CPU time.", sum(seconds(14), seconds(15))),
-        ("process_start_time_seconds", "Start since the Unix epoch.", sum(booted, seconds(22))),
-        ("process_resident_memory_bytes", "Resident memory.", resident),
-        ("process_virtual_memory_bytes", "Virtual memory.", field(23)),
-        ("process_open_fds", "Open file descriptors.", open),
-        ("process_max_fds", "Limit of open file descriptors.", unit(SysconfVar::OPEN_MAX)),
+    for (name, value) in [
+        ("process_cpu_seconds_total", sum(seconds(14), seconds(15))),
+        ("process_start_time_seconds", sum(booted, seconds(22))),
+        ("process_resident_memory_bytes", resident),
+        ("process_virtual_memory_bytes", field(23)),
+        ("process_open_fds", open),
+        ("process_max_fds", unit(SysconfVar::OPEN_MAX)),
     ] {
         if let Some(value) = value {
-            page.sample(name, help, &[], value);
+            page.sample(name, &[], value);
         }
     }
 }

@@ -8,8 +8,8 @@ use std::net::Ipv4Addr;
 /// A cluster IP or node port that is allocated to one object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
-    /// An IPv4 cluster IP. This enum is released and cannot grow, so the registry reads the
-    /// addresses of both families from the Service itself.
+    /// An IPv4 cluster IP. This enum is released and cannot grow: `Allocation::cluster_ips` has
+    /// the addresses of both families.
     ServiceAddress(Ipv4Addr),
     /// A node port with its protocol. TCP and UDP are allocated separately.
     NodePort(String, u16),

@@ -4,6 +4,9 @@
 //! from the kubelets' CA, which no client of the API trusts, so that a node cannot pose as
 //! a master under any name or address. That CA's key is derived from the cluster's: it is the
 //! same on every master, also in an old data directory or a restored one, and needs no backup.
+//!
+//! Pods know only the cluster's CA. For them a node may get a second serving certificate, with just
+//! the name and address that the master has checked.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -158,7 +161,7 @@ pub struct NodeCertificates {
     pub ca: String,
     /// For the API.
     pub client: String,
-    /// For the kubelet's server.
+    /// For the kubelet's server. One from the cluster's CA may follow that from the kubelets' CA.
     pub serving: String,
 }
 
@@ -245,20 +248,7 @@ impl NodeIssuer {
         (now, life): (OffsetDateTime, Duration),
     ) -> Result<NodeCertificates, Error> {
         let fingerprint = key.fingerprint();
-        let params = |purpose| {
-            let mut params = CertificateParams::default();
-            params.distinguished_name = DistinguishedName::new();
-            params.distinguished_name.push(DnType::OrganizationName, NODES);
-            params.distinguished_name.push(DnType::CommonName, format!("{NODE_PREFIX}{name}"));
-            // rcgen would derive it from the key, which a renewal keeps.
-            params.serial_number = Some(rand::random::<u64>().into());
-            params.not_before = (now - CLOCK_SLACK).max(OffsetDateTime::UNIX_EPOCH);
-            params.not_after = now + life;
-            params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-            params.extended_key_usages = vec![purpose];
-            params.use_authority_key_identifier_extension = true;
-            params
-        };
+        let params = |purpose| node_params(name, purpose, now, life);
         let mut client = params(ExtendedKeyUsagePurpose::ClientAuth);
         let uid = format!("{JOINED_UID_PREFIX}{fingerprint}");
         client.distinguished_name.push(DnType::from_oid(UID), uid);
@@ -280,6 +270,55 @@ impl NodeIssuer {
             serving: sign(serving, &self.kubelets)?,
         })
     }
+
+    /// A serving certificate of node `name` from the cluster's CA, in PEM. Clients of the API trust
+    /// it, so the caller must have checked that no name or address in `hosts` is the API server's.
+    #[doc(hidden)]
+    pub fn issue_for_pods(
+        &self,
+        name: &str,
+        key: &PublicKey,
+        hosts: &[String],
+        now: OffsetDateTime,
+        life: Duration,
+    ) -> Result<String, Error> {
+        let issue = || -> Result<String, rcgen::Error> {
+            let mut params = node_params(name, ExtendedKeyUsagePurpose::ServerAuth, now, life);
+            params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
+            Ok(params.signed_by(key, &self.cluster)?.pem())
+        };
+        issue().map_err(|error| cannot_issue(&error))
+    }
+}
+
+/// The names and addresses in the API server's certificate of a directory.
+pub fn api_server_hosts(dir: &Path) -> Result<Vec<String>, Error> {
+    let path = pair(dir, super::Role::Apiserver.file()).0;
+    let Some(info) = CertInfo::read(&read_required(&path)?) else {
+        return Err(Error::File { path, source: std::io::Error::other("it is no certificate") });
+    };
+    Ok(info.addresses.iter().map(IpAddr::to_string).chain(info.dns).collect())
+}
+
+/// What all certificates of node `name` have in common.
+fn node_params(
+    name: &str,
+    purpose: ExtendedKeyUsagePurpose,
+    now: OffsetDateTime,
+    life: Duration,
+) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::OrganizationName, NODES);
+    params.distinguished_name.push(DnType::CommonName, format!("{NODE_PREFIX}{name}"));
+    // rcgen would derive it from the key, which a renewal keeps.
+    params.serial_number = Some(rand::random::<u64>().into());
+    params.not_before = (now - CLOCK_SLACK).max(OffsetDateTime::UNIX_EPOCH);
+    params.not_after = now + life;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![purpose];
+    params.use_authority_key_identifier_extension = true;
+    params
 }
 
 /// The certificate and the signer of the kubelets' CA. Ed25519 takes any seed for a key and

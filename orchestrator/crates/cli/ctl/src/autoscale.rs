@@ -12,7 +12,8 @@ use crate::flags::DryRun;
 const EXAMPLES: &str = "\
 Examples:
   orchestrator autoscale deployment web --cpu 50% --max 10
-  orchestrator autoscale statefulset/db --memory 1Gi --min 3 --max 5";
+  orchestrator autoscale statefulset/db --memory 1Gi --min 3 --max 5
+  orchestrator autoscale deployment/web --cpu 70% --max 10 --dry-run=client -o yaml";
 
 /// Make a HorizontalPodAutoscaler for a Deployment, or for another kind that can be scaled
 #[derive(Debug, clap::Args)]

@@ -17,7 +17,8 @@ use crate::print::TabWriter;
 pub struct Args {
     #[command(subcommand)]
     command: Command,
-    /// [default: the files in $KUBECONFIG, ~/.kube/config, or that of the systemd service]
+    /// The kubeconfig [default: the files in $KUBECONFIG, ~/.kube/config, or that of the systemd
+    /// service]
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
 }
@@ -39,7 +40,7 @@ enum Command {
     /// Print the name of the current context
     CurrentContext,
     /// Make a context the current one
-    #[command(visible_alias = "use")]
+    #[command(alias = "use")]
     UseContext { name: String },
     /// Change a context, or add one; an empty value clears its field
     SetContext(SetContext),

@@ -27,7 +27,8 @@ An ephemeral container cannot be removed from its pod. The pod on a node stays u
 
 Examples:
   orchestrator debug -it web-0 --image busybox --target app    sees the processes of `app`
-  orchestrator debug -it node/n1 --image busybox               the node's files are in /host";
+  orchestrator debug -it node/n1 --image busybox               the node's files are in /host
+  orchestrator debug web-0 --image busybox -- netstat -l       runs one command";
 
 /// Run an image with tools beside the containers of a pod, or on a node
 #[derive(Debug, clap::Args)]

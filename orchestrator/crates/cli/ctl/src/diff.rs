@@ -27,7 +27,8 @@ Exits with 0 if nothing would change, 1 if something would, and 2 after an error
 
 Examples:
   orchestrator diff -f app.jsonnet
-  KUBECTL_EXTERNAL_DIFF='colordiff -N -u' orchestrator diff -R -f manifests/";
+  KUBECTL_EXTERNAL_DIFF='colordiff -N -u' orchestrator diff -R -f manifests/
+  orchestrator diff -k overlays/prod";
 
 /// The flags of `diff`.
 #[derive(Debug, clap::Args)]

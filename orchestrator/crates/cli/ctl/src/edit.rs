@@ -29,7 +29,8 @@ The editor is $KUBE_EDITOR, $EDITOR or vi. Only the fields that you change are s
 
 Examples:
   orchestrator edit deployment/web
-  EDITOR='code --wait' orchestrator edit configmaps -l app=web";
+  EDITOR='code --wait' orchestrator edit configmaps -l app=web
+  orchestrator edit service/web -n shop";
 
 /// Change objects in your editor
 #[derive(Debug, clap::Args)]

@@ -16,7 +16,8 @@ const NAME_BYTES_MAX: usize = 63;
 const EXAMPLES: &str = "\
 Examples:
   orchestrator expose deployment/web --port 80 --target-port 8080
-  orchestrator expose pod db-0 --name db --type NodePort";
+  orchestrator expose pod db-0 --name db --type NodePort
+  orchestrator expose deployment/web --name front --port 80 --type LoadBalancer";
 
 /// Make a Service for a Deployment, ReplicaSet, ReplicationController, pod or other Service
 #[derive(Debug, clap::Args)]

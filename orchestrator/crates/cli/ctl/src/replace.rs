@@ -24,7 +24,8 @@ object that has changed since then is refused.
 
 Examples:
   orchestrator replace -f settings.yaml
-  orchestrator replace --force -f job.yaml";
+  orchestrator replace --force -f job.yaml
+  orchestrator replace -R -f manifests/";
 
 /// Overwrite whole objects with those of files; it is an error if one does not exist
 #[derive(Debug, clap::Args)]

@@ -17,7 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const EXAMPLES: &str = "\
 Examples:
   orchestrator scale deployment/web --replicas 5
-  orchestrator scale statefulset db --current-replicas 3 --replicas 0 --timeout 2m";
+  orchestrator scale statefulset db --current-replicas 3 --replicas 0 --timeout 2m
+  orchestrator scale deployments -l app=shop --replicas 1";
 
 /// Set the number of replicas of Deployments, StatefulSets and other kinds that can be scaled
 #[derive(Debug, clap::Args)]

@@ -21,7 +21,8 @@ After the objects, CONTAINER=IMAGE names each change. The container * is every o
 
 Examples:
   orchestrator set image deployment/web app=shop/web:1.4
-  orchestrator set image deployments,cronjobs -l app=shop '*=shop/web:1.4'";
+  orchestrator set image deployments,cronjobs -l app=shop '*=shop/web:1.4'
+  orchestrator set image deployment/web app=shop/web:1.4 --dry-run=client -o yaml";
 
 /// Change the image or the environment variables of containers
 #[derive(Debug, clap::Args)]

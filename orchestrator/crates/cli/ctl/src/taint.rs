@@ -18,7 +18,8 @@ effects are NoSchedule, PreferNoSchedule and NoExecute.
 
 Examples:
   orchestrator taint node n1 team=ml:NoSchedule
-  orchestrator taint nodes -l pool=gpu team-";
+  orchestrator taint nodes -l pool=gpu team-
+  orchestrator taint node n1 team=web:NoSchedule --overwrite";
 
 /// Add, change or remove the taints of nodes
 #[derive(Debug, clap::Args)]

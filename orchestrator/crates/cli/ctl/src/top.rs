@@ -41,7 +41,7 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// The usage of pods
-    #[command(visible_aliases = ["pods", "po"])]
+    #[command(aliases = ["pods", "po"])]
     Pod {
         /// [default: all]
         name: Option<String>,
@@ -55,7 +55,7 @@ enum Command {
         selectors: Selectors,
     },
     /// The usage of nodes, also as a percentage of their allocatable resources
-    #[command(visible_aliases = ["nodes", "no"])]
+    #[command(aliases = ["nodes", "no"])]
     Node {
         /// [default: all]
         name: Option<String>,

@@ -113,7 +113,13 @@ mod tests {
     fn a_service_has_a_finding_only_if_it_selects_no_pod() {
         let service =
             json!({"apiVersion": "v1", "kind": "Service", "spec": {"selector": {"a": "b"}}});
-        let question = |label: &str| json!({"object": service, "events": [], "pods": [{"metadata": {"labels": {"a": label}}}]});
+        let question = |label: &str| {
+            json!({
+                "object": service,
+                "events": [],
+                "pods": [{"metadata": {"labels": {"a": label}}}],
+            })
+        };
         let ask = |questions: Value| answer(json!({"now": 0, "objects": questions}));
         let answers = ask(json!([question("b"), question("c")])).expect("answers");
         assert_eq!(answers[0], json!([]));

@@ -31,11 +31,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use streams::connections::Limiter;
+use streams::http1::{self, ServeOptions};
 use streams::local::Peer;
 use streams::shares::Pool;
 use tasks::Tasks;
@@ -192,14 +190,10 @@ async fn accept(server: &Arc<Server>, listener: &TcpListener) -> Infallible {
         let Ok(peer) = stream.local_addr().map(|server| Peer { client, server }) else { continue };
         let slot = Arc::new(limiter.take());
         let shared = (Arc::clone(server), Arc::clone(&slot));
-        let service = service_fn(move |request| {
+        let connection = http1::serve(stream, ServeOptions::default(), move |request| {
             let (server, slot) = shared.clone();
-            async move { Ok::<_, Infallible>(server.answer(request, peer, slot).await) }
+            server.answer(request, peer, slot)
         });
-        let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .serve_connection(TokioIo::new(stream), service)
-            .with_upgrades();
         server.tasks.spawn_transient(Box::pin(async move {
             tokio::select! {
                 _ = connection => {}

@@ -437,9 +437,8 @@ fn parse(bytes: &[u8]) -> Result<Value, Error> {
             status["details"] = json!({"line": error.line});
             Error::Status(Box::new(status))
         })?;
-    Ok(
-        json!({"documents": Value::from_iter(objects.into_iter().map(|parsed| parsed.object.into_value()))}),
-    )
+    let documents: Value = objects.into_iter().map(|parsed| parsed.object.into_value()).collect();
+    Ok(json!({"documents": documents}))
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {

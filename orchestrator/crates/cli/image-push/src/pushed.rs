@@ -17,7 +17,7 @@ use crate::registry::Registry;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List the pushed images of a namespace
-    #[command(visible_alias = "list")]
+    #[command(alias = "list")]
     Ls {
         #[command(flatten)]
         connection: Options,

@@ -3,7 +3,6 @@
 //! Docker speaks plain HTTP to `localhost` and needs no login there. The relay adds the user's
 //! credentials, so it serves only that user and root, as whom Docker's daemon runs, and no browser.
 
-use std::convert::Infallible;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
 
@@ -16,13 +15,11 @@ use http::header::{
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::hosting;
 use crate::registry::{CHUNK_BYTES, Registry, location};
+use streams::http1::{self, ServeOptions};
 use streams::local::{Peer, is_local_host};
 use user_client::Body;
 
@@ -82,21 +79,19 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
 
 async fn serve(registry: Registry, stream: TcpStream, is_trusted: bool) -> hyper::Result<()> {
     let _ = stream.set_nodelay(true);
-    let service = service_fn(|request: Request<Incoming>| {
+    let options = ServeOptions { keep_alive: is_trusted, ..ServeOptions::default() };
+    let handle = move |request: Request<Incoming>| {
         let registry = registry.clone();
-        Box::pin(async move {
-            let response = match refusal(is_trusted, request.headers()) {
+        async move {
+            match refusal(is_trusted, request.headers()) {
                 Some(why) => error(StatusCode::FORBIDDEN, "DENIED", why),
                 None => forward(&registry, request).await.unwrap_or_else(|why| {
                     error(StatusCode::BAD_GATEWAY, "UNAVAILABLE", &format!("{why:#}"))
                 }),
-            };
-            Ok::<_, Infallible>(response)
-        })
-    });
-    let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).keep_alive(is_trusted);
-    builder.serve_connection(TokioIo::new(stream), service).await
+            }
+        }
+    };
+    http1::serve(stream, options, handle).await
 }
 
 /// A browser runs as the user, and sends what any web page asks it to.

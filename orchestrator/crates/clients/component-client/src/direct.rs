@@ -9,10 +9,9 @@ use bytes::Bytes;
 use http::header::HOST;
 use http::{Request, Response};
 use http_body_util::Full;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use rustls::CertificateError::{ExpiredContext, NotValidYetContext, UnknownIssuer};
 use rustls::Error::InvalidCertificate;
+use streams::http1;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -120,15 +119,9 @@ impl Direct {
         response_bytes_max: usize,
     ) -> io::Result<Response<Bytes>> {
         request.headers_mut().insert(HOST, self.host.parse().map_err(io::Error::other)?);
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(self.stream)).await.map_err(io::Error::other)?;
-        let response = async move {
-            let response = sender.send_request(request.map(Full::new)).await;
-            let (head, body) = response.map_err(io::Error::other)?.into_parts();
-            Ok(Response::from_parts(head, read_body(body, response_bytes_max).await?))
-        };
-        // The connection ends when the sender is dropped, and its errors are the response's too.
-        tokio::join!(response, connection).0
+        let response = http1::connect(self.stream).send(request.map(Full::new)).await;
+        let (head, body) = response.map_err(io::Error::other)?.into_parts();
+        Ok(Response::from_parts(head, read_body(body, response_bytes_max).await?))
     }
 }
 

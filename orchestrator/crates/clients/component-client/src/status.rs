@@ -26,6 +26,12 @@ where
 /// The JSON of a response, or its error.
 #[tasks::boxed]
 pub async fn read_json(response: Response<Incoming>) -> Result<Value, Status> {
+    read_json_of_any_body(response).await
+}
+
+pub(crate) async fn read_json_of_any_body(
+    response: Response<impl Body<Data = Bytes, Error = hyper::Error>>,
+) -> Result<Value, Status> {
     let code = response.status();
     let body = read_body(response.into_body(), BODY_MAX);
     let body = tokio::time::timeout(RESPONSE_TIMEOUT, body).await;

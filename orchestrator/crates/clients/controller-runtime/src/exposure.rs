@@ -21,12 +21,11 @@ use serde_json::{Value, json};
 use super::Cache;
 use super::view::discovery::EndpointSlice;
 use super::view::{Index, Node, SERVICE_NAME_LABEL, Service, pod_cidrs};
+pub use api::kinds::node::{BUILT_IN_PROVIDER as PROVIDER, PROVIDED_NODE_IP};
 use api::{HasFamily as _, Ips, Key, Object};
 
 /// Marks the Services that a cloud controller manages.
 pub const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
-/// The name of the built-in cloud provider, and the scheme of its provider IDs.
-pub const PROVIDER: &str = "orchestrator";
 /// The Service name in the slices of the ingress proxies. No such Service exists.
 pub const INGRESS_SERVICE: &str = "orchestrator-ingress";
 /// The most addresses in the status of a Service or an Ingress. Every node watches the former, and
@@ -56,8 +55,17 @@ pub fn is_included(node: &Node) -> bool {
     !node.meta.is_deleting() && node.meta.labels.get(EXCLUDED).is_none_or(|value| value == "false")
 }
 
-/// The addresses at which a node is exposed: its first `InternalIP` of each family.
+/// The addresses at which a node is exposed: its first `InternalIP` of each family. A cloud may call
+/// them external, or list others before them, so there the kubelet's annotation counts.
 pub fn addresses_of(node: &Node) -> Option<Ips> {
+    // The API server checks what a node lists, so the annotation can only choose among those.
+    let provided = node.meta.annotation(PROVIDED_NODE_IP).unwrap_or_default().split(',');
+    let listed =
+        provided.filter(|ip| node.status.addresses.iter().any(|entry| entry["address"] == *ip));
+    if let Some(addresses) = Ips::first_of_each(listed.filter_map(|ip| ip.parse().ok())) {
+        return Some(addresses);
+    }
+
     let internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");
     Ips::first_of_each(internal.filter_map(|entry| entry["address"].as_str()?.parse().ok()))
 }

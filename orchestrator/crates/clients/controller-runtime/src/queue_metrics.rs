@@ -126,12 +126,11 @@ impl Default for QueueMetrics {
 
 impl Collect for QueueMetrics {
     fn collect(&self, page: &mut Page) {
-        page.include("workqueue_adds", "Keys that became ready to run", self.adds.clone());
-        page.include("workqueue_retries", "Runs that failed", self.retries.clone());
-        page.include("workqueue_depth", "Keys that are ready to run", self.depth.clone());
-        let help = "Time that a ready key waited for its run";
-        page.include("workqueue_queue_duration_seconds", help, self.waits.clone());
-        page.include("workqueue_work_duration_seconds", "Time of a run", self.runs.clone());
+        page.include("workqueue_adds_total", self.adds.clone());
+        page.include("workqueue_retries_total", self.retries.clone());
+        page.include("workqueue_depth", self.depth.clone());
+        page.include("workqueue_queue_duration_seconds", self.waits.clone());
+        page.include("workqueue_work_duration_seconds", self.runs.clone());
     }
 }
 

@@ -23,7 +23,8 @@ pub struct Options {
     /// The namespace [default: that of the context]
     #[arg(short, long, value_name = "NAME")]
     pub namespace: Option<String>,
-    /// [default: the files in $KUBECONFIG, ~/.kube/config, or that of the systemd service]
+    /// The kubeconfig [default: the files in $KUBECONFIG, ~/.kube/config, or that of the systemd
+    /// service]
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
     /// A context of the kubeconfig [default: the current one]

@@ -10,11 +10,13 @@ const NAMESPACE_LIMIT: u16 = 25;
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
 pub struct AcmeFlags {
-    /// Order and renew the certificates of Ingresses and Gateways, with this contact for the issuer.
-    /// This accepts the issuer's terms of service
+    /// Get certificates from Let's Encrypt: order and renew those of Ingresses and Gateways, with
+    /// this contact for the issuer. This accepts the issuer's terms of service
     #[arg(long, value_name = "ADDRESS", value_parser = email)]
     pub acme_email: Option<String>,
-    /// The issuer's ACME directory [default: that of Let's Encrypt]
+    /// The issuer's ACME directory; for experiments use
+    /// https://acme-staging-v02.api.letsencrypt.org/directory [default: that of Let's Encrypt]
+    #[allow(rustdoc::bare_urls, reason = "this is the text of --help")]
     #[arg(long, value_name = "URL", requires = "acme_email", value_parser = directory)]
     pub acme_directory: Option<String>,
     /// CA that signed the certificate of that URL (PEM) [default: those of this host]

@@ -23,8 +23,8 @@ pub struct ApiFlags {
     /// Port of the API server; with 0, `up` takes a free one
     #[arg(long, value_name = "PORT", default_value_t = DEFAULT_API_PORT)]
     pub api_port: u16,
-    /// Further name or address by which clients reach the API server, for its certificate; may be
-    /// repeated
+    /// Further name or address of the API server: one by which clients reach it, for its
+    /// certificate; may be repeated. Once a second machine has joined, a name cannot be removed
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = subject_alt_name)]
     pub tls_san: Vec<String>,
     /// Seconds between two compactions of the store's history; 0 turns them off
@@ -80,7 +80,7 @@ pub fn subject_alt_name(text: &str) -> Result<String, &'static str> {
 #[non_exhaustive]
 pub struct HistoryFlags {
     /// How far `get --at` and `history` reach back; less while the store holds over 512 MiB or a
-    /// quarter of its quota. 0 turns history off. It applies to all masters [default: 1h]
+    /// quarter of its quota. 0 turns history off. [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = duration::retention)]
     history_retention: Option<Duration>,
 }
@@ -121,7 +121,7 @@ impl FlowControlFlags {
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct VipFlags {
     /// A free address of the masters' network that one ready master holds, so that kubectl needs
-    /// no load balancer. The cluster keeps it until a master starts with `none`
+    /// no load balancer. none gives it up
     #[arg(long, value_name = "IP|none", value_parser = parse_vip)]
     api_vip: Option<Requested>,
 }

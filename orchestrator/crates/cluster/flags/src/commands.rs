@@ -34,7 +34,7 @@ pub struct Up {
     pub api: ApiFlags,
     #[command(flatten)]
     pub vip: VipFlags,
-    /// Run the control plane alone, without a node on this machine (needs no privileges)
+    /// Run the control plane alone: no node on this machine, and no privileges needed
     #[arg(long)]
     pub no_node: bool,
     /// Without root or with --name: address of the host at which the API, Ingresses and node ports are reached
@@ -51,6 +51,8 @@ pub struct Up {
     pub transport: TransportFlags,
     #[command(flatten)]
     pub dns: DnsFlags,
+    #[command(flatten)]
+    pub addons: crate::AddonFlags,
     #[command(flatten)]
     pub exposure: Exposure,
     #[command(flatten)]
@@ -72,17 +74,20 @@ pub struct Up {
     /// The names of the given flags that only a master uses. A node warns of them.
     #[arg(skip)]
     pub given_for_masters: Vec<String>,
+    /// Where these flags came from, if from the command line of this program.
+    #[arg(skip)]
+    pub given: Option<Box<host::given::Given>>,
 }
 
 /// The flags that make `up` start a local cluster.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 #[non_exhaustive]
 pub struct LocalFlags {
-    /// Run this many masters on this machine, each in namespaces of its own; 3 tolerate the failure
+    /// Run this many masters on this machine. Each has namespaces of its own; 3 tolerate the failure
     /// of one. A later `up` starts the same machines, and a larger number adds some
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=7))]
     pub masters: Option<u8>,
-    /// Run this many further nodes on this machine, which join the masters by token
+    /// Run this many further nodes on this machine. They join the masters by token
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(..=100))]
     pub nodes: Option<u8>,
 }

@@ -60,7 +60,10 @@ impl Config {
     }
 
     /// Validates the flags. Without `--node-name` the node is named after `host_name`.
-    pub fn new(flags: Up, host_name: &str) -> anyhow::Result<Self> {
+    pub fn new(mut flags: Up, host_name: &str) -> anyhow::Result<Self> {
+        if flags.is_disabled(join::Addon::Network) {
+            flags.transport.disable()?;
+        }
         let config = Self {
             ranges: RequestedRanges::parse(&flags.cidrs)?,
             store: store_config(&flags.store)?,
@@ -71,6 +74,11 @@ impl Config {
             flags,
         };
         let flags = &config.flags;
+        ensure!(
+            !(flags.exposure.no_cloud_controller
+                && flags.addons.disable.contains(&join::Addon::CloudController)),
+            "--disable cloud-controller replaces --no-cloud-controller; leave that out"
+        );
         flags.node.check()?;
         flags.transport.check()?;
         flags.vip.check()?;
@@ -110,6 +118,13 @@ impl Config {
         Ok(())
     }
 
+    /// Records the settings of a start that has become ready.
+    pub fn record_settings(&self) {
+        if let Some(given) = &self.flags.given {
+            given.record(&self.data_dir);
+        }
+    }
+
     /// Whether this machine runs pods.
     pub fn has_node(&self) -> bool {
         !self.flags.no_node
@@ -125,6 +140,10 @@ fn store_config(flags: &StoreFlags) -> anyhow::Result<StoreConfig> {
     let remote = &flags.remote;
     if !remote.store_endpoints.is_empty() {
         check_endpoints(remote)?;
+        ensure!(
+            flags.member.store_quota.is_none(),
+            "--store-quota is for the embedded store; one at --store-endpoints has its own flags"
+        );
         return Ok(StoreConfig::Remote(remote.clone()));
     }
     let stray = [&remote.store_cacert, &remote.store_cert, &remote.store_key];
@@ -211,6 +230,8 @@ mod tests {
             ("--cluster-cidr fd00::/80", "may be /64 at most"),
             ("--cluster-cidr fe80::/56", "reserved"),
             ("--service-cidr fd00::/56", "too large"),
+            ("--disable dns,banana", "possible values: servicelb, cloud-controller,"),
+            ("--disable network --pod-network direct", "no use with --disable network"),
             ("--api-vip fe80::1", "a free IP address"),
             ("--pod-network wireguard --vxlan-port 1", "--vxlan-port has no use"),
             ("--pod-network vxlan --wireguard-port 1", "--wireguard-port has no use"),
@@ -227,6 +248,8 @@ mod tests {
             ("--store-cert c --store-endpoints https://a:1", "--store-key"),
             ("--store-listen http://127.0.0.1:1 --store-endpoints http://a:1", "cannot be used"),
             ("--api-port 70000", "70000"),
+            ("--store-quota 16", "a size of 1Mi or more"),
+            ("--store-quota 16Gi --store-endpoints http://a:1", "is for the embedded store"),
             ("--acme-email me", "not one address"),
             ("--acme-email a@b.test,c@d.test", "not one address"),
             ("--acme-email a@b.test --acme-directory http://ca.test", "not an https URL"),

@@ -17,8 +17,8 @@ pub struct ControllerFlags {
 /// VolumeSnapshots.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub struct VolumeSnapshotFlags {
-    /// Do not create the CRDs of VolumeSnapshots: you install them yourself
-    #[arg(long)]
+    /// As --disable volume-snapshot-crds, for this master alone
+    #[arg(long, hide = true)]
     pub no_volume_snapshot_definitions: bool,
 }
 

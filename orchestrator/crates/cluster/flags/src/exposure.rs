@@ -6,13 +6,13 @@ use std::num::NonZeroU16;
 /// How Services are reached from outside the cluster.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub struct Exposure {
-    /// Run no ingress controller
-    #[arg(long)]
+    /// As --disable ingress, for this master alone
+    #[arg(long, hide = true)]
     pub no_ingress: bool,
     #[command(flatten)]
     pub ingress: IngressPorts,
-    /// Leave LoadBalancer Services to another controller, such as MetalLB
-    #[arg(long)]
+    /// As --disable servicelb, and Nodes get no provider ID
+    #[arg(long, hide = true)]
     pub no_cloud_controller: bool,
 }
 
@@ -34,8 +34,8 @@ pub struct IngressPorts {
 /// The Gateway API.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub struct GatewayFlags {
-    /// Do not create the CRDs of the Gateway API: you install them yourself
-    #[arg(long)]
+    /// As --disable gateway-api-crds, for this master alone
+    #[arg(long, hide = true)]
     pub no_gateway_definitions: bool,
 }
 

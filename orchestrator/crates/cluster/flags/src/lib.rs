@@ -2,17 +2,20 @@
 //!
 //! `commands` composes each sub-command from the groups, so a component takes the same flags alone
 //! as in `up`. A group holds what was typed, and its methods say what that means. [`config`] checks
-//! all flags of `up` before a file or a port is touched.
+//! all flags of `up` before a file or a port is touched, and [`lifetime`] says which of them outlast
+//! a start.
 //!
 //! The library `orchestrator` exports many of the groups. What `#[doc(hidden)]` marks on them is
 //! only for the crates of this workspace.
 
 mod commands;
 pub mod config;
+pub mod lifetime;
 pub mod duration;
 pub mod api_server;
 mod access;
 mod acme;
+mod addons;
 mod security;
 mod controllers;
 mod exposure;
@@ -26,6 +29,7 @@ mod store;
 
 pub use self::access::Access;
 pub use self::acme::AcmeFlags;
+pub use self::addons::AddonFlags;
 pub use self::api_server::{ApiFlags, FlowControlFlags, HistoryFlags, VipFlags};
 pub use self::commands::{
     Apiserver, CloudController, Component, Controllers, Data, Dns, Down, Ingress, Kubelet,

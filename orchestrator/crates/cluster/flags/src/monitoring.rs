@@ -37,7 +37,7 @@ pub const DNS: Job = Job {
     name: "coredns",
     service: api::cluster_dns::NAME,
     port_name: "metrics",
-    port: 9153,
+    port: api::cluster_dns::METRICS_PORT,
     is_of_masters: false,
 };
 pub const JOBS: [&Job; 5] = [&CONTROLLERS, &SCHEDULER, &STORE, &PROXY, &DNS];

@@ -9,9 +9,8 @@ use join::security::{self, HARDENED, NO_PROFILE};
 /// Flags that harden a cluster.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct SecurityFlags {
-    /// hardened: pod security baseline except in kube-system, default seccomp, encrypted Secrets,
-    /// an audit log, no external IPs. Other flags override it. The cluster keeps it until a master
-    /// starts with --profile none
+    /// hardened, or none. hardened: pod security baseline except in kube-system, default seccomp, encrypted Secrets,
+    /// an audit log, no external IPs. Other flags override it.
     #[arg(long, value_name = "NAME", value_parser = [HARDENED, NO_PROFILE])]
     profile: Option<String>,
     /// Refuse pods below this level in namespaces without the label

@@ -1,9 +1,13 @@
-//! The flags of backups. Those that k3s has have its names, and `up` and `snapshot` share them,
-//! so one configuration file serves both. The cluster keeps most of them: see `shared`.
+//! The flags of backups. `up` and `snapshot` share them, so one configuration file serves both. The
+//! cluster keeps most of them: see `shared`.
+//!
+//! The flags of S3 are named `--backup-s3-*`, as in the program `store`, which has fewer of them.
+//! The names of k3s are hidden aliases. Fields and stored settings use the names of k3s.
 
 mod continuous;
 mod volumes;
 mod shared;
+mod shown;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -87,25 +91,25 @@ impl clap::Args for ConfigFile {
 #[serde(rename_all = "kebab-case", default)]
 pub struct SnapshotFlags {
     /// Take no scheduled snapshots on this master
-    #[arg(long, help_heading = "Snapshots")]
+    #[arg(long)]
     #[serde(skip)]
     etcd_disable_snapshots: bool,
     /// When snapshots are taken, in local time; also @daily or @every 6h. With --store-endpoints
     /// only if this flag, a folder or S3 is given [default: 0 */12 * * *]
-    #[arg(long, value_name = "CRON", help_heading = "Snapshots")]
+    #[arg(long, value_name = "CRON")]
     etcd_snapshot_schedule_cron: Option<String>,
     /// How the names of scheduled snapshots begin [default: etcd-snapshot]
-    #[arg(long, value_name = "NAME", value_parser = base_name, help_heading = "Snapshots")]
+    #[arg(long, value_name = "NAME", value_parser = base_name)]
     etcd_snapshot_name: Option<String>,
-    /// Scheduled snapshots to keep; 0 keeps all [default: 5]
-    #[arg(long, value_name = "COUNT", help_heading = "Snapshots")]
+    /// Scheduled snapshots of each master to keep; 0 keeps all [default: 5]
+    #[arg(long, value_name = "COUNT")]
     etcd_snapshot_retention: Option<usize>,
     /// Scheduled snapshots to keep in S3 [default: --etcd-snapshot-retention]
-    #[arg(long, value_name = "COUNT", help_heading = "Snapshots")]
+    #[arg(long, value_name = "COUNT", hide = true)]
     etcd_s3_retention: Option<usize>,
     /// When volumes are backed up besides the snapshots, or none [default: hourly with
     /// --backup-url]
-    #[arg(long, value_name = "CRON", help_heading = "Snapshots")]
+    #[arg(long, value_name = "CRON")]
     volume_backup_schedule_cron: Option<String>,
     #[command(flatten)]
     #[doc(hidden)]
@@ -213,9 +217,9 @@ fn parse_schedule(flag: &str, cron: &str) -> anyhow::Result<Schedule> {
 #[derive(Debug, Clone, Default, clap::Args, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
 pub struct Places {
-    /// Back up objects, volumes and pushed images to this folder or s3://BUCKET/FOLDER. The cluster
-    /// keeps this and the other backup settings; none turns backups off
-    #[arg(long, value_name = "PLACE", value_parser = backup_url, help_heading = "Snapshots")]
+    /// Folder or s3://BUCKET/FOLDER for the backups: objects, volumes and pushed images. none turns
+    /// backups off
+    #[arg(long, value_name = "PLACE", value_parser = backup_url)]
     #[arg(value_hint = clap::ValueHint::DirPath)]
     #[serde(skip)]
     backup_url: Option<PathBuf>,
@@ -223,60 +227,70 @@ pub struct Places {
     #[arg(skip)]
     save_everything: Option<bool>,
     /// Folder of snapshots [default: DATA_DIR/snapshots]
-    #[arg(long, value_name = "DIR", help_heading = "Snapshots")]
+    #[arg(long, value_name = "DIR")]
     etcd_snapshot_dir: Option<PathBuf>,
-    /// Keep snapshots in S3 too
+    /// Keep snapshots in S3 too [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
-    #[arg(hide_possible_values = true, help_heading = "Snapshots")]
+    #[arg(hide_possible_values = true, hide = true)]
     etcd_s3: Option<bool>,
     /// S3 bucket for snapshots, which must exist
-    #[arg(long, value_name = "NAME", help_heading = "Snapshots")]
+    #[arg(long, value_name = "NAME", hide = true)]
     pub etcd_s3_bucket: Option<String>,
     /// Folder in that bucket
-    #[arg(long, value_name = "PATH", help_heading = "Snapshots")]
+    #[arg(long, value_name = "PATH", hide = true)]
     pub etcd_s3_folder: Option<String>,
-    /// Server, as HOST, HOST:PORT or a URL [default: that of AWS in the region]
-    #[arg(long, value_name = "HOST", help_heading = "Snapshots")]
+    /// The S3 server, as HOST, HOST:PORT or a URL; http:// is without TLS [default: that of AWS in the region]
+    #[arg(long = "backup-s3-endpoint", alias = "etcd-s3-endpoint")]
+    #[arg(value_name = "HOST")]
     etcd_s3_endpoint: Option<String>,
-    /// Whether the bucket's name goes into the host name or the path of requests [default: auto]
-    #[arg(long, value_name = "TYPE", ignore_case = true, help_heading = "Snapshots")]
+    /// Where the bucket's name goes: dns puts it into the host name, and path into the path; auto
+    /// is dns for Alibaba OSS and Tencent COS, else path [default: auto]
+    #[arg(long = "backup-s3-bucket-lookup-type", alias = "etcd-s3-bucket-lookup-type")]
+    #[arg(value_name = "TYPE", ignore_case = true, hide_possible_values = true)]
     etcd_s3_bucket_lookup_type: Option<BucketLookup>,
-    /// Region [default: $AWS_REGION, $AWS_DEFAULT_REGION or us-east-1]
-    #[arg(long, value_name = "NAME", help_heading = "Snapshots")]
+    /// The bucket's region [default: $AWS_REGION, $AWS_DEFAULT_REGION or us-east-1]
+    #[arg(long = "backup-s3-region", alias = "etcd-s3-region")]
+    #[arg(value_name = "NAME")]
     etcd_s3_region: Option<String>,
-    /// CA that signed the server's certificate, or that certificate (PEM) [default: the CAs of this
-    /// host]
-    #[arg(long, value_name = "FILE", help_heading = "Snapshots")]
+    /// CA that signed the server's certificate, or that certificate (PEM); it applies to STS too
+    /// [default: the CAs of this host]
+    #[arg(long = "backup-s3-ca-file", alias = "etcd-s3-endpoint-ca")]
+    #[arg(value_name = "FILE")]
     etcd_s3_endpoint_ca: Option<PathBuf>,
     /// Accept any certificate from the server
-    #[arg(long, help_heading = "Snapshots")]
+    #[arg(long = "backup-s3-skip-ssl-verify", alias = "etcd-s3-skip-ssl-verify")]
     etcd_s3_skip_ssl_verify: bool,
-    /// Use HTTP without TLS
-    #[arg(long, help_heading = "Snapshots")]
+    /// Reach the S3 server by HTTP, without TLS
+    #[arg(long, hide = true)]
     etcd_s3_insecure: bool,
     /// Access key [default: $AWS_ACCESS_KEY_ID]
-    #[arg(long, value_name = "ID", help_heading = "Snapshots")]
+    #[arg(long = "backup-s3-access-key", alias = "etcd-s3-access-key")]
+    #[arg(value_name = "ID")]
     etcd_s3_access_key: Option<String>,
     /// Secret key; other users can read a command line, so prefer a file [default:
     /// $AWS_SECRET_ACCESS_KEY]
-    #[arg(long, value_name = "SECRET", help_heading = "Snapshots")]
+    #[arg(long = "backup-s3-secret-key", alias = "etcd-s3-secret-key")]
+    #[arg(value_name = "SECRET")]
     #[serde(with = "shared::secret")]
     etcd_s3_secret_key: Option<Sensitive>,
     /// Session token of temporary credentials [default: $AWS_SESSION_TOKEN]
-    #[arg(long, value_name = "TOKEN", help_heading = "Snapshots")]
+    #[arg(long = "backup-s3-session-token", alias = "etcd-s3-session-token")]
+    #[arg(value_name = "TOKEN")]
     #[serde(with = "shared::secret")]
     etcd_s3_session_token: Option<Sensitive>,
-    /// File like ~/.aws/credentials, read at each use; $AWS_PROFILE chooses the profile [default:
+    /// File with the keys for S3, like ~/.aws/credentials; it is read at each use, and $AWS_PROFILE chooses the profile [default:
     /// $AWS_SHARED_CREDENTIALS_FILE]
-    #[arg(long, value_name = "FILE", help_heading = "Snapshots")]
+    #[arg(long = "backup-s3-credentials-file", alias = "etcd-s3-credentials-file")]
+    #[arg(value_name = "FILE")]
     etcd_s3_credentials_file: Option<PathBuf>,
     /// Use a role: the web identity or the container's role that the AWS_* variables name, or else
     /// the machine's, from the instance metadata service
-    #[arg(long, help_heading = "Snapshots")]
+    #[arg(long = "backup-s3-instance-credentials", alias = "etcd-s3-instance-credentials")]
     etcd_s3_instance_credentials: bool,
     /// Time for one request, which carries up to 5 MiB [default: 5m]
-    #[arg(long, value_name = "DURATION", value_parser = duration::request_timeout, help_heading = "Snapshots")]
+    #[arg(long = "backup-s3-timeout", alias = "etcd-s3-timeout")]
+    #[arg(value_name = "DURATION", value_parser = duration::request_timeout)]
     etcd_s3_timeout: Option<Duration>,
     #[command(flatten)]
     #[serde(flatten)]
@@ -351,7 +365,7 @@ impl Places {
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
         ensure!(
             is_plain_name(&region),
-            "--etcd-s3-region {region:?} is not a region name such as us-east-1"
+            "--backup-s3-region {region:?} is not a region name such as us-east-1"
         );
         let mut endpoint = self.endpoint()?;
         let is_virtual_hosted = self.is_virtual_hosted(endpoint.as_ref());
@@ -387,7 +401,7 @@ impl Places {
         // k3s's default, which stands for the region's server.
         let given = self.etcd_s3_endpoint.as_deref().filter(|host| *host != "s3.amazonaws.com");
         let Some(given) = given else {
-            ensure!(!self.etcd_s3_insecure, "--etcd-s3-insecure needs --etcd-s3-endpoint");
+            ensure!(!self.etcd_s3_insecure, "--etcd-s3-insecure needs --backup-s3-endpoint");
             return Ok(None);
         };
         let scheme = if self.etcd_s3_insecure { "http" } else { "https" };
@@ -395,9 +409,9 @@ impl Places {
         match Url::parse(&url) {
             Ok(url) if [scheme, "http"].contains(&url.scheme()) => Ok(Some(url)),
             Ok(url) if url.scheme() == "https" => {
-                bail!("--etcd-s3-insecure means HTTP, but --etcd-s3-endpoint is {given}")
+                bail!("--etcd-s3-insecure means HTTP, but --backup-s3-endpoint is {given}")
             }
-            _ => bail!("--etcd-s3-endpoint {given:?} is not like s3.example.com:9000"),
+            _ => bail!("--backup-s3-endpoint {given:?} is not like s3.example.com:9000"),
         }
     }
 
@@ -413,8 +427,8 @@ impl Places {
             }
             (_, None, false) => {}
             _ => bail!(
-                "give only one of --etcd-s3-access-key, --etcd-s3-credentials-file and \
-                 --etcd-s3-instance-credentials"
+                "give only one of --backup-s3-access-key, --backup-s3-credentials-file and \
+                 --backup-s3-instance-credentials"
             ),
         }
         let sensitive = |name: &str| env(name).map(Sensitive);
@@ -432,17 +446,17 @@ impl Places {
                 Ok(Credentials::Role(role))
             }
             _ => bail!(
-                "S3 needs credentials: --etcd-s3-credentials-file, or --etcd-s3-access-key with \
-                 --etcd-s3-secret-key, or AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY, or \
-                 --etcd-s3-instance-credentials"
+                "S3 needs credentials: --backup-s3-credentials-file, or --backup-s3-access-key with \
+                 --backup-s3-secret-key, or AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY, or \
+                 --backup-s3-instance-credentials"
             ),
         }
     }
 }
 
 fn with_bucket_in_host(mut url: Url, bucket: &str) -> anyhow::Result<Url> {
-    let wrong = "--etcd-s3-bucket-lookup-type dns needs";
-    let host = url.domain().with_context(|| format!("{wrong} a name as --etcd-s3-endpoint"))?;
+    let wrong = "--backup-s3-bucket-lookup-type dns needs";
+    let host = url.domain().with_context(|| format!("{wrong} a name as --backup-s3-endpoint"))?;
     let host = format!("{bucket}.{host}");
     ensure!(
         url.set_host(Some(&host)).is_ok() && url.domain() == Some(&*host),
@@ -549,7 +563,7 @@ mod tests {
             ("--etcd-s3 --etcd-s3-bucket b", "needs credentials"),
             ("--etcd-s3 --etcd-s3-bucket b --etcd-s3-access-key a", "needs credentials"),
             ("--etcd-s3 --etcd-s3-bucket b --etcd-s3-endpoint ftp://h", "is not like"),
-            ("--etcd-s3 --etcd-s3-bucket b --etcd-s3-insecure", "needs --etcd-s3-endpoint"),
+            ("--etcd-s3 --etcd-s3-bucket b --etcd-s3-insecure", "needs --backup-s3-endpoint"),
         ] {
             let error = s3(flags, &[]).expect_err(flags);
             assert!(error.contains(says), "{flags}: {error}");

@@ -1,12 +1,16 @@
 //! The flags of the store: the embedded one, or one that runs elsewhere.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::duration::below_a_day;
+use api::Quantity;
 
 const PEER_PORT: u16 = 2380;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The most that etcd recommends. Its default of 2 GiB is too small for 150,000 pods that change.
+const QUOTA_BYTES: u64 = 8 << 30;
+const QUOTA_BYTES_MIN: u64 = 1 << 20;
 
 /// Flags of a master's store.
 #[derive(Debug, Clone, clap::Args)]
@@ -56,11 +60,47 @@ pub struct MemberFlags {
     /// How long a joining master may be unreachable before another master may join in its place
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = below_a_day)]
     pub store_join_timeout: Duration,
+    /// Size of objects and their history at which the embedded store refuses writes [default: 8Gi]
+    #[arg(long, value_name = "BYTES", value_parser = quota)]
+    pub(crate) store_quota: Option<u64>,
+}
+
+impl MemberFlags {
+    /// The value of `--store-quota`.
+    #[doc(hidden)]
+    pub fn given_quota(&self) -> Option<u64> {
+        self.store_quota
+    }
+
+    /// `--store-quota`, if it differs from that of this master's last start. As with the other shared
+    /// flags only such an edit changes the cluster, or masters would undo each other at each reboot.
+    #[doc(hidden)]
+    pub fn edited_quota(&self, data_dir: &Path) -> Option<u64> {
+        // A master that joins has had no start, and changes nothing.
+        if !data_dir.join(host::data_dir::STORE).join("member/db").exists() {
+            return None;
+        }
+        self.store_quota.filter(|bytes| Some(*bytes) != host::data_dir::given_store_quota(data_dir))
+    }
+
+    /// The quota that this master proposes: an edited flag, or else the cluster's last known quota.
+    #[doc(hidden)]
+    pub fn resolve_quota_bytes(&self, data_dir: &Path) -> u64 {
+        let last_seen = host::data_dir::store_quota(data_dir);
+        self.edited_quota(data_dir).or(last_seen).or(self.store_quota).unwrap_or(QUOTA_BYTES)
+    }
+}
+
+fn quota(text: &str) -> Result<u64, &'static str> {
+    let bytes = Quantity::parse(text).and_then(|quantity| u64::try_from(quantity.units()).ok());
+    bytes
+        .filter(|bytes| *bytes >= QUOTA_BYTES_MIN)
+        .ok_or("expected a size of 1Mi or more, such as 16Gi")
 }
 
 impl Default for MemberFlags {
     fn default() -> Self {
-        Self { store_peer_port: PEER_PORT, store_join_timeout: JOIN_TIMEOUT }
+        Self { store_peer_port: PEER_PORT, store_join_timeout: JOIN_TIMEOUT, store_quota: None }
     }
 }
 
@@ -80,6 +120,12 @@ impl EncryptionFlags {
     pub fn or(&self, default: bool) -> Self {
         let secrets_encryption = self.secrets_encryption || (default && !self.is_given);
         Self { secrets_encryption, ..*self }
+    }
+
+    /// Whether the flag is given as `--secrets-encryption=false`.
+    #[doc(hidden)]
+    pub fn is_given_as_false(&self) -> bool {
+        self.is_given && !self.secrets_encryption
     }
 }
 

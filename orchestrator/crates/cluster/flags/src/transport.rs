@@ -26,15 +26,14 @@ pub struct TransportFlags {
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     #[arg(conflicts_with = "vxlan_port")]
     wireguard_port: Option<u16>,
-    /// Leave the pod network to a CNI plugin; a node is NotReady until one is installed
-    #[arg(long, conflicts_with_all = ["pod_network", "vxlan_port", "wireguard_port"])]
+    /// As --disable network
+    #[arg(long, hide = true, conflicts_with_all = ["pod_network", "vxlan_port", "wireguard_port"])]
     no_network: bool,
-    /// With --no-network: folder of this machine's CNI configuration, of which the first file
-    /// counts [default: /etc/cni/net.d]
+    /// Folder of this machine's CNI configuration, where plugins join or replace the built-in
+    /// network [default: /etc/cni/net.d]
     #[arg(long, value_name = "DIR")]
     cni_conf_dir: Option<PathBuf>,
-    /// With --no-network: folder of this machine's CNI plugins; may be repeated [default:
-    /// /opt/cni/bin]
+    /// Folder of this machine's CNI plugins; may be repeated [default: /opt/cni/bin]
     #[arg(long, value_name = "DIR", value_delimiter = ',')]
     cni_bin_dir: Vec<PathBuf>,
 }
@@ -70,6 +69,16 @@ impl TransportFlags {
                 chosen.name()
             );
         }
+        Ok(())
+    }
+
+    /// Applies `--disable network`.
+    pub(crate) fn disable(&mut self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.given() == (None, None, None),
+            "--pod-network and its port have no use with --disable network; leave one out"
+        );
+        self.no_network = true;
         Ok(())
     }
 
@@ -110,16 +119,13 @@ impl TransportFlags {
         }
     }
 
-    /// Where the CNI plugin is, if the cluster's `transport` is one.
-    pub fn cni(&self, transport: Transport) -> std::io::Result<Option<CniOptions>> {
-        if transport != Transport::Cni {
-            if self.cni_conf_dir.is_some() || !self.cni_bin_dir.is_empty() {
-                logging::warn!(
-                    "--cni-conf-dir and --cni-bin-dir have no effect without --no-network"
-                );
-            }
-            return Ok(None);
-        }
+    /// Whether `--cni-conf-dir` is given.
+    pub fn has_cni_conf_dir(&self) -> bool {
+        self.cni_conf_dir.is_some()
+    }
+
+    /// Where the machine's CNI plugins and their configuration are.
+    pub fn cni_folders(&self) -> std::io::Result<CniOptions> {
         let mut cni = CniOptions::default();
         if let Some(folder) = &self.cni_conf_dir {
             cni.conf_dir = std::path::absolute(folder)?;
@@ -128,7 +134,7 @@ impl TransportFlags {
             let folders = self.cni_bin_dir.iter().map(std::path::absolute);
             cni.bin_dirs = folders.collect::<Result<_, _>>()?;
         }
-        Ok(Some(cni))
+        Ok(cni)
     }
 }
 

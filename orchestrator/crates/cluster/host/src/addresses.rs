@@ -287,6 +287,17 @@ fn default_link(routing_table: &str) -> Option<&str> {
     defaults.min().map(|(_, link)| link)
 }
 
+/// Whether this machine has the address, also on a link that is down. In doubt it has.
+pub fn is_own(ip: IpAddr) -> bool {
+    let Ok(mut interfaces) = getifaddrs() else { return true };
+    let is_shared = ipv6::address_states().get(&ip) == Some(&AddressState::Shared);
+    !is_shared
+        && interfaces.any(|interface| {
+            interface.address.and_then(ip_of) == Some(ip)
+                && !interface.interface_name.ends_with(VIP_LABEL)
+        })
+}
+
 /// The machine's addresses, without the API's shared one.
 pub fn own_addresses() -> impl Iterator<Item = Address> {
     list_with_loopback().unwrap_or_default().into_iter()

@@ -37,8 +37,10 @@ pub async fn footprint(data_dir: &Path, trace: Option<&NodeTrace>) -> Footprint 
 /// The machine's routes, but for those that the cluster's CNI plugin is taken to have made.
 async fn routes(footprint: &Footprint) -> anyhow::Result<Vec<Route>> {
     let mut routes = pod_network::list_routes().await?;
+    // A node that returns to the built-in network removes those routes when its kubelet starts.
+    let has_plugins = pod_network::has_plugins(&footprint.data_dir().join("kubelet"));
     if let Ok(Some(Membership { settings, .. })) = Membership::read(footprint.data_dir())
-        && settings.transport == Transport::Cni
+        && (settings.transport == Transport::Cni || has_plugins)
     {
         routes.retain(|route| !is_of_plugin(route, settings.cluster_cidr));
     }

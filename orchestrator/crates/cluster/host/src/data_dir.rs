@@ -35,6 +35,10 @@ pub const HTTPS_ADDRESS_FILE: &str = "https-address";
 pub const NAMESPACES_FOLDER: &str = "namespaces";
 /// Says where the audit log is, while there is one.
 const AUDIT_LOG_PATH_FILE: &str = "audit-log-path";
+/// Holds the store's quota as this master has last seen it, in bytes.
+const STORE_QUOTA_FILE: &str = "store-quota";
+/// Holds the `--store-quota` of this master's last start, in bytes, if it had one.
+const GIVEN_STORE_QUOTA_FILE: &str = "store-quota-given";
 /// Says why the last start was refused as that of a clone.
 pub const REFUSED_FILE: &str = "refused";
 
@@ -315,6 +319,30 @@ pub fn record_audit_log(data_dir: &Path, log: Option<&Path>) {
 /// What [`record_audit_log`] has recorded.
 pub fn audit_log(data_dir: &Path) -> Option<String> {
     fs::read_to_string(data_dir.join(AUDIT_LOG_PATH_FILE)).ok()
+}
+
+/// Records the store's quota.
+pub fn record_store_quota(data_dir: &Path, bytes: u64) {
+    record(&data_dir.join(STORE_QUOTA_FILE), Some(&bytes.to_string()));
+}
+
+/// What [`record_store_quota`] has recorded.
+pub fn store_quota(data_dir: &Path) -> Option<u64> {
+    read_number(&data_dir.join(STORE_QUOTA_FILE))
+}
+
+/// Records the `--store-quota` of a start.
+pub fn record_given_store_quota(data_dir: &Path, bytes: Option<u64>) {
+    record(&data_dir.join(GIVEN_STORE_QUOTA_FILE), bytes.map(|it| it.to_string()).as_deref());
+}
+
+/// What [`record_given_store_quota`] has recorded.
+pub fn given_store_quota(data_dir: &Path) -> Option<u64> {
+    read_number(&data_dir.join(GIVEN_STORE_QUOTA_FILE))
+}
+
+fn read_number(path: &Path) -> Option<u64> {
+    fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
 /// Leaves a fact for other commands, or removes it. Writes only a change, so that it works on a

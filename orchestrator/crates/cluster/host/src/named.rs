@@ -10,6 +10,8 @@ use crate::user;
 const FOLDER: &str = "orchestrator-clusters";
 /// Marks a cluster of `up --rm`, which keeps this file locked.
 pub const TEMPORARY_FILE: &str = "temporary";
+/// Holds the flags that the cluster remembers, in the format of the configuration file.
+pub const FLAGS_FILE: &str = "flags.yaml";
 
 /// Checks the value of `--name`.
 pub fn parse(name: &str) -> Result<String, &'static str> {

@@ -84,7 +84,7 @@ pub fn finish(data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
 
 fn move_all(data_dir: &Path, ready: &Path) -> io::Result<Option<PathBuf>> {
     let new = ready.join(NEW);
-    if new.exists() {
+    if new.try_exists()? {
         for entry in fs::read_dir(&new)?.collect::<io::Result<Vec<_>>>()? {
             let place = data_dir.join(entry.file_name());
             if place.symlink_metadata().is_ok() {
@@ -171,5 +171,15 @@ mod tests {
             }
             assert_eq!(finish(dir.path()).expect("nothing to do"), None);
         }
+    }
+
+    #[test]
+    fn a_restore_whose_entries_cannot_be_reached_is_not_finished() {
+        let dir = tempfile::tempdir().expect("a directory");
+        fs::create_dir(dir.path().join(READY)).expect("is made");
+        // A link to itself cannot be read even by root.
+        std::os::unix::fs::symlink(NEW, dir.path().join(READY).join(NEW)).expect("is linked");
+        assert!(finish(dir.path()).is_err());
+        assert!(is_unfinished(dir.path()));
     }
 }

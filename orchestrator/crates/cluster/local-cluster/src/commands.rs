@@ -25,7 +25,7 @@ const NOT_RUNNING: u8 = 3;
 #[non_exhaustive]
 pub enum Command {
     /// List the machines
-    #[command(visible_alias = "list")]
+    #[command(alias = "list")]
     Ls(Data),
     /// Start `up` on a machine, and wait until it is ready
     Start {

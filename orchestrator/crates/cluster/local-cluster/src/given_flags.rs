@@ -16,7 +16,7 @@ const RUNTIME: &str = "container-runtime-endpoint";
 /// Stands for a machine's name.
 const MACHINE: &str = "{machine}";
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 34] = [
+const OF_MASTERS: [&str; 35] = [
     "api-*",
     "node-monitor-*",
     "member-grace-period",
@@ -37,6 +37,7 @@ const OF_MASTERS: [&str; 34] = [
     "secrets-encryption",
     "manifests-dir",
     "no-node",
+    "disable",
     "no-ingress",
     "no-gateway-definitions",
     "no-volume-snapshot-definitions",

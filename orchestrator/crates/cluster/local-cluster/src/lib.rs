@@ -46,6 +46,16 @@ pub fn cluster_and_machine(data_dir: &Path) -> Option<(PathBuf, String)> {
     is_machine.then(|| (cluster_dir.to_owned(), name.to_owned()))
 }
 
+/// The data directory of a master, which runs if any does. `None` if `data_dir` is no local cluster's.
+pub fn master_data_dir(data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
+    if !is_cluster(data_dir) {
+        return Ok(None);
+    }
+    let layout = layout::Layout::read(data_dir)?;
+    let stopped = || layout.machines().into_iter().find(machine::Machine::is_master);
+    Ok(layout.running_master().or_else(stopped).map(|master| master.data_dir()))
+}
+
 /// Whether the data directory is that of a local cluster.
 pub fn is_cluster(data_dir: &Path) -> bool {
     data_dir.join(layout::FILE).exists()

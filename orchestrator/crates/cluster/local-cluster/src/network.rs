@@ -51,6 +51,7 @@ impl Network {
             resolv_conf: None,
             mesh: None,
             cni: None,
+            chain: None,
         };
         pod_network::masquerade(&footprint.table, &footprint.bridge)?;
         let addresses = layout.data_dir.join(ADDRESSES_FILE);

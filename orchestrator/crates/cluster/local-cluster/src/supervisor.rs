@@ -55,6 +55,9 @@ pub fn run(args: flags::Up, local: LocalFlags, flags: Flags) -> anyhow::Result<(
     );
     let mut progress = Progress::new();
     progress.print(&format!("orchestrator {version}, data in {path}"));
+    if let Some(given) = &config.flags.given {
+        given.report_changes(data.path(), &progress);
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(Box::pin(async {
         let mut signals = Signals::listen()?;
@@ -169,6 +172,7 @@ impl<'a> Supervisor<'a> {
         } else {
             "The cluster is ready"
         };
+        self.config.record_settings();
         notify::ready(headline);
         print_ready(progress, headline, &kubeconfig);
 

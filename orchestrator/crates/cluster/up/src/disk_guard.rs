@@ -4,8 +4,10 @@
 //! disk before the kubelet learns of any pod. While the node has volumes, the generation advances at
 //! each start, with each heartbeat's period and at each stop; a node without any writes nothing.
 
+use std::ffi::OsStr;
+use std::io;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::json;
@@ -198,11 +200,19 @@ impl DiskGuard {
         spawn_blocking(write).await.map_err(Status::internal)?.map_err(unusable)
     }
 
-    /// Names with a leading dot are the kubelet's own.
     fn has_volumes(&self) -> bool {
-        let entries = std::fs::read_dir(&self.volumes_dir).into_iter().flatten().flatten();
-        let mut names = entries.map(|entry| entry.file_name());
-        names.any(|name| !name.as_encoded_bytes().starts_with(b".") && name != "lost+found")
+        may_hold_volumes(&self.volumes_dir)
+    }
+}
+
+/// True also if the folder cannot be listed, since a disk without volumes is not guarded.
+fn may_hold_volumes(folder: &Path) -> bool {
+    // Names with a leading dot are the kubelet's own.
+    let is_volume =
+        |name: &OsStr| !name.as_encoded_bytes().starts_with(b".") && name != "lost+found";
+    match std::fs::read_dir(folder) {
+        Ok(mut entries) => entries.any(|entry| entry.map_or(true, |it| is_volume(&it.file_name()))),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
     }
 }
 
@@ -212,4 +222,18 @@ fn published_in(lease: &Object) -> Option<Generation> {
 
 fn unusable(error: impl std::fmt::Display) -> Status {
     Status::internal(format!("the file with the disk's generation: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_that_cannot_be_listed_is_guarded() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let folder = dir.path().join("storage");
+        assert!(!may_hold_volumes(&folder));
+        std::fs::write(&folder, "").expect("is written");
+        assert!(may_hold_volumes(&folder));
+    }
 }

@@ -4,6 +4,7 @@
 //! place at that one's next restart. The refusal is therefore kept in a file, which a service obeys.
 //! A start by hand asks the cluster again.
 
+use std::io;
 use std::path::Path;
 
 use anyhow::bail;
@@ -18,7 +19,11 @@ use kubelet::RunningPods;
 /// Fails if this process is a service, and the last start was refused.
 pub(crate) fn ensure_not_refused(data_dir: &Path) -> anyhow::Result<()> {
     let path = data_dir.join(REFUSED_FILE);
-    let Ok(refusal) = std::fs::read_to_string(&path) else { return Ok(()) };
+    let refusal = match std::fs::read_to_string(&path) {
+        Ok(refusal) => refusal,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) => format!("its reason cannot be read ({error}); start it once by hand"),
+    };
     if notify::is_service() {
         bail!(
             "an earlier start was refused: {refusal}, and delete {} if it is still here",
@@ -50,5 +55,21 @@ pub(crate) async fn give_up_if_refused(
     if pods.count() > 0 {
         progress.print("This machine may not run the node's pods. Stopping them.");
         pods.stop(None, &|_| ()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_that_cannot_be_read_is_still_one() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join(REFUSED_FILE);
+        std::fs::write(&path, b"\xff").expect("is written");
+        // A service obeys it, and a start by hand clears it.
+        let is_obeyed = ensure_not_refused(dir.path()).is_err();
+        assert_eq!(is_obeyed, notify::is_service());
+        assert_eq!(path.exists(), is_obeyed);
     }
 }

@@ -23,6 +23,11 @@ pub(crate) struct StoreStopped {
     pub(crate) log: PathBuf,
 }
 
+/// The embedded store has stopped so that its next start can repair it.
+#[derive(Debug, thiserror::Error)]
+#[error("the store's files are damaged, and will be fetched from another master")]
+pub(crate) struct StoreNeedsRepair;
+
 /// A component has failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) struct ComponentFailure {

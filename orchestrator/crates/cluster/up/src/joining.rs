@@ -35,7 +35,8 @@ pub(crate) async fn ensure(
     let unusable = || format!("cannot use data directory {}", dir.display());
     join::finish_join(dir).with_context(unusable)?;
     let mut membership = Membership::read(dir).with_context(unusable)?;
-    let has_cluster = membership.is_some() || dir.join(STORE).exists();
+    let has_cluster =
+        membership.is_some() || dir.join(STORE).try_exists().with_context(unusable)?;
     let token = flags.token(has_cluster)?;
     if let Some(token) = &token {
         let own = join::authority(dir).with_context(unusable)?;

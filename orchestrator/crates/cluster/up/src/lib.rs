@@ -105,6 +105,9 @@ pub fn run(flags: flags::Up) -> anyhow::Result<()> {
     let version = env!("CARGO_PKG_VERSION");
     let path = data.path().display();
     progress.print(&format!("orchestrator {version}, data in {path}, log in {LOG_FILE} there"));
+    if let Some(given) = &config.flags.given {
+        given.report_changes(data.path(), &progress);
+    }
     admin::backup::unused_restore_flag(&config).iter().for_each(|text| progress.warn(text));
     let threads = runtime()?;
     let joined = threads.block_on(Box::pin(joining::ensure(&config, &mut progress)))?;

@@ -14,7 +14,7 @@ use flags::config::{Config, StoreConfig};
 use host::footprint::Footprint;
 use host::ranges::Ranges;
 use host::report::Report;
-use join::{Membership, Role, Transport};
+use join::{Addon, Membership, Role, Transport};
 use pod_network::{MeshOptions, Vxlan};
 
 use crate::components::node::{DnsServer, Kubelet, NodeKeys, Proxy, dns_service};
@@ -58,17 +58,27 @@ impl NodeSetup<'_> {
         let started = jiff::Timestamp::now();
         let node_name = &self.config.node_name;
         self.kubelet()?.start(&stages.node, context.clone(), listener, stages.shutdown.clone())?;
-        let publisher =
-            self.is_master().then(|| context.separate().with_leader_election(node_name));
-        let dns_server =
-            self.dns_server().start(&stages.edge, context.with_own_metrics(), publisher)?;
+
+        let settings = &self.membership.settings;
+        let mut dns_server = None;
+        if !settings.is_disabled(Addon::Dns) {
+            let publisher =
+                self.is_master().then(|| context.separate().with_leader_election(node_name));
+            let own = context.with_own_metrics();
+            dns_server = Some(self.dns_server().start(&stages.edge, own, publisher)?);
+        }
+
         let proxy = Proxy {
             node_name,
             is_master: self.is_master(),
             ranges: self.ranges(),
             footprint: self.footprint,
-            dns_server: Some(dns_server),
+            dns_server,
+            has_wireguard: self.mesh().wireguard_port.is_some(),
             cluster_ports: self.cluster_ports(),
+            has_plugin: self.has_plugin(),
+            serves_services: !settings.is_disabled(Addon::KubeProxy),
+            enforces_policies: !settings.is_disabled(Addon::NetworkPolicy),
         };
         proxy.start(&stages.edge, context)?;
         Ok(format!("{node_name} is {}", self.await_ready(context, started).await))
@@ -94,7 +104,8 @@ impl NodeSetup<'_> {
             ranges: self.ranges(),
             pod_cidr: self.membership.pod_cidrs(),
             // With a CNI plugin there is no bridge of ours to listen on.
-            listen: (settings.transport == Transport::Cni).then(|| self.node_ip.primary()),
+            listen: self.has_plugin().then(|| self.node_ip.primary()),
+            is_filtered: self.has_plugin(),
         }
     }
 
@@ -118,7 +129,8 @@ impl NodeSetup<'_> {
             masters: self.masters.clone(),
             routes: self.routes.clone(),
             mesh: Some(self.mesh()),
-            cni: self.config.flags.transport.cni(settings.transport)?,
+            has_plugin: settings.transport == Transport::Cni,
+            transport: &self.config.flags.transport,
         })
     }
 
@@ -169,7 +181,7 @@ impl NodeSetup<'_> {
         let is_new = |at| (started..=jiff::Timestamp::now()).contains(&at);
         wait_until(&leases, || heartbeat().is_some_and(is_new)).await;
 
-        let has_cni = self.membership.settings.transport == Transport::Cni;
+        let has_cni = self.has_plugin();
         let has_cri = self.config.flags.node.pods.container_runtime_socket().is_some();
         let ready = || nodes.get(&node_key).and_then(|node| node.condition("Ready").cloned());
         let settled = || settled_state(&ready()?, has_cni, has_cri);
@@ -191,6 +203,10 @@ impl NodeSetup<'_> {
         let state = format!("{LACKS_RUNTIME}: {}", why.unwrap_or_default());
         Report::LacksRuntime(state.clone()).send();
         state
+    }
+
+    fn has_plugin(&self) -> bool {
+        self.membership.settings.transport == Transport::Cni
     }
 
     fn is_master(&self) -> bool {

@@ -114,6 +114,7 @@ pub fn controllers(args: &flags::Controllers) -> anyhow::Result<()> {
             rotated: None,
             token_keys: pki::token_keys(&pki_dir)?,
             is_hub: false,
+            provisions_volumes: true,
         };
         controllers.start(&process.stage, &process.leader_elected()?)
     })
@@ -160,7 +161,8 @@ pub fn kubelet(args: &flags::Kubelet) -> anyhow::Result<()> {
             masters: None,
             routes: None,
             mesh: None,
-            cni: None,
+            has_plugin: false,
+            transport: &flags::TransportFlags::default(),
         };
         kubelet.start(
             &process.stage,
@@ -182,7 +184,12 @@ pub fn proxy(args: &flags::Proxy) -> anyhow::Result<()> {
         ranges,
         footprint: &footprint,
         dns_server: None,
+        has_wireguard: false,
         cluster_ports: proxy::ClusterPorts::default(),
+        // The kubelet beside it may use one.
+        has_plugin: true,
+        serves_services: true,
+        enforces_policies: true,
     };
     run(&args.component, Some(ranges), args.metrics, async |process| {
         proxy.start(&process.stage, &process.context)
@@ -232,6 +239,7 @@ pub fn dns(args: &flags::Dns) -> anyhow::Result<()> {
         ranges,
         pod_cidr: ranges.pods(),
         listen: args.dns_address,
+        is_filtered: false,
     };
     run(&args.component, Some(ranges), args.metrics, async |process| {
         let context = process.leader_elected()?.with_own_metrics();

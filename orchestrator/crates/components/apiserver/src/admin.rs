@@ -38,7 +38,7 @@ pub(crate) async fn handle(
     head: Parts,
     mut body: Incoming,
 ) -> Result<Response<Body>, Status> {
-    let (body, _memory) = body::read(&mut body, &server.pools, actor).await?;
+    let (body, _memory) = body::read(&mut body, &server.limits.pools, actor).await?;
     let answer = handler.handle(head.method, body).await?;
     Ok(respond::value(StatusCode::OK, &answer, Encoding::JSON))
 }

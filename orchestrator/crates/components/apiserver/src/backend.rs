@@ -14,19 +14,18 @@ use http::header::HOST;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::dispatch::Server;
-use super::pools::Permit;
+use super::limits::Permit;
 use super::respond::{self, Body};
+use api::kinds::node::PROVIDED_NODE_IP;
 use api::limits::LINGER;
 use api::{Object, Status};
 use controller_runtime::view::Node;
 use registry::dial::{Endpoint, Kubelets, Tls};
+use streams::http1::{self, ResponseBody};
 use streams::shares::Owner;
 use streams::upgrade::Upgrade;
 
@@ -39,19 +38,15 @@ const KUBELET_PORT: u16 = 10250;
 /// The most bytes of a kubelet's error that are passed on.
 const REFUSAL_MAX: usize = 16 * 1024;
 
-/// hyper's connection future, which must be polled for any I/O to happen.
-type Connection = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
-
 /// Where a request goes.
 pub(super) struct Backend {
     pub(super) endpoint: Endpoint,
     pub(super) tls: Option<Tls>,
 }
 
-/// A response, with its connection unless that was upgraded or closed.
+/// A response, with its connection.
 pub(super) struct Exchange {
-    response: Response<Incoming>,
-    connection: Option<Connection>,
+    response: Response<ResponseBody>,
     /// See [`Backend::tunnel_permit`].
     tunnel: Option<Permit>,
 }
@@ -97,7 +92,7 @@ impl Backend {
         request.headers_mut().entry(HOST).or_insert(host);
         let endpoints = std::slice::from_ref(&self.endpoint);
         let stream = server.registry.dialer().dial(endpoints, self.tls.as_ref()).await?;
-        Ok(Exchange { tunnel, ..Box::pin(Exchange::over(stream, request)).await? })
+        Ok(Exchange { tunnel, ..Exchange::over(stream, request).await? })
     }
 }
 
@@ -121,11 +116,14 @@ pub(super) fn refuse_simulated(node: &Object) -> Result<(), Status> {
     Err(Status::bad_request(format!("node {:?} is simulated: {why}", node.name())))
 }
 
-/// The node's address: an internal IP before any other.
+/// The node's address: the one that its kubelet has told a cloud, or else an internal IP before any
+/// other.
 fn address(node: &Object) -> Option<&str> {
     let addresses = node.items("/status/addresses");
     let of = |address_type: &str| addresses.iter().find(|address| address["type"] == address_type);
-    of("InternalIP").or_else(|| of("ExternalIP"))?.get("address")?.as_str()
+    let provided = node.annotation(PROVIDED_NODE_IP).and_then(|all| all.split(',').next());
+    let provided = provided.and_then(|ip| addresses.iter().find(|entry| entry["address"] == ip));
+    provided.or_else(|| of("InternalIP")).or_else(|| of("ExternalIP"))?.get("address")?.as_str()
 }
 
 /// Sends a GET to a node's kubelet. Any status other than `expected` is an error.
@@ -171,22 +169,10 @@ pub(super) async fn call_kubelet(
 impl Exchange {
     /// Sends a request over a connection that is made already.
     pub(super) async fn over(
-        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        stream: impl http1::Stream,
         request: Request<Body>,
     ) -> hyper::Result<Self> {
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        let mut connection: Connection = Box::pin(connection.with_upgrades());
-        let mut sending = Box::pin(sender.send_request(request));
-        tokio::select! {
-            biased;
-            response = sending.as_mut() => {
-                return Ok(Self { response: response?, connection: Some(connection), tunnel: None });
-            }
-            _ = &mut connection => {}
-        }
-        // The backend has upgraded or hung up. A response that it sent before is still valid.
-        drop(connection);
-        Ok(Self { response: sending.await?, connection: None, tunnel: None })
+        Ok(Self { response: http1::connect(stream).send(request).await?, tunnel: None })
     }
 
     /// The response for the client. Where the backend has agreed to the client's `upgrade`, bytes are
@@ -197,23 +183,21 @@ impl Exchange {
         upgrade: Option<Upgrade>,
         slot: Option<Permit>,
     ) -> Response<Body> {
-        let Self { mut response, connection, tunnel } = self;
+        let Self { mut response, tunnel } = self;
         let stop = server.stop.clone();
         let permits = [slot, tunnel];
         let has_switched = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         let upgrade = if has_switched { upgrade } else { None };
         let Some(upgrade) = upgrade else {
             let stop = Box::pin(stop.cancelled_owned());
-            return response
-                .map(|body| Relay { connection, body, stop, _permits: permits }.boxed_unsync());
+            return response.map(|body| Relay { body, stop, _permits: permits }.boxed_unsync());
         };
 
-        let upgraded = hyper::upgrade::on(&mut response);
+        let upgraded = http1::upgraded(&mut response);
         upgrade.then(move |client| async move {
             let session = async {
-                let finished = futures_util::future::OptionFuture::from(connection);
-                if let (Ok(backend), _) = tokio::join!(upgraded, finished) {
-                    splice(client, TokioIo::new(backend)).await;
+                if let Ok(backend) = upgraded.await {
+                    splice(client, backend).await;
                 }
             };
             stop.run_until_cancelled(session).await;
@@ -242,10 +226,9 @@ async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin)
     let _ = to.shutdown().await;
 }
 
-/// A body together with the connection it comes over.
+/// A backend's body, which holds its permits and ends when the server stops.
 struct Relay {
-    connection: Option<Connection>,
-    body: Incoming,
+    body: ResponseBody,
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
     _permits: [Option<Permit>; 2],
 }
@@ -260,12 +243,6 @@ impl http_body::Body for Relay {
     ) -> Poll<Option<Result<Frame<Bytes>, std::io::Error>>> {
         if self.stop.as_mut().poll(context).is_ready() {
             return Poll::Ready(None);
-        }
-        if let Some(connection) = self.connection.as_mut()
-            && connection.as_mut().poll(context).is_ready()
-        {
-            // A connection error also surfaces in the body.
-            self.connection = None;
         }
         Pin::new(&mut self.body).poll_frame(context).map_err(std::io::Error::other)
     }

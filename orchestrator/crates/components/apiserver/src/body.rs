@@ -7,7 +7,7 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use serde_json::Value;
 
-use super::pools::{Permit, Pools};
+use super::limits::{Permit, Pools};
 use api::Status;
 use api::decode::{self, Format};
 use api::limits::{BODY_BYTES_MAX, LARGE_BODY_BYTES};

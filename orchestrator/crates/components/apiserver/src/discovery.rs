@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::aggregator::Remotes;
-use super::{resource_metrics, review};
+use super::{Compatibility, resource_metrics, review};
 use api::kinds::{COMPONENT_STATUS, Kind, Kinds, group_version, version_priority};
 
 /// A document with its `ETag`.
@@ -60,9 +60,14 @@ impl Discovery {
         self.legacy.keys().map(String::as_str)
     }
 
-    pub(crate) fn build(kinds: &Kinds, remotes: &Remotes, address: SocketAddr) -> Self {
-        let groups =
-            by_priority([groups(kinds), resource_metrics::groups(remotes)].concat(), remotes);
+    pub(crate) fn build(
+        kinds: &Kinds,
+        remotes: &Remotes,
+        address: SocketAddr,
+        compatibility: Compatibility,
+    ) -> Self {
+        let metrics = resource_metrics::groups(remotes, compatibility);
+        let groups = by_priority([groups(kinds), metrics].concat(), remotes);
         let mut legacy = BTreeMap::new();
         legacy.insert("/api".to_owned(), core_versions(address));
         legacy.insert("/apis".to_owned(), group_list(&groups));
@@ -321,7 +326,12 @@ mod tests {
     use api::kinds::built_in;
 
     fn built() -> Discovery {
-        Discovery::build(&Kinds::default(), &Remotes::new(), ([127, 0, 0, 1], 6443).into())
+        Discovery::build(
+            &Kinds::default(),
+            &Remotes::new(),
+            ([127, 0, 0, 1], 6443).into(),
+            Compatibility::default(),
+        )
     }
 
     fn parse(document: Option<&Document>) -> Value {

@@ -1,9 +1,8 @@
 //! The handler chain of one request.
 //!
 //! A request's path becomes a `Route`. As far as the table in `access` demands it for that route, the
-//! request is authenticated, given a seat by `flow_control` and authorized. Then its handler runs.
-//! `cpu_time.rs` and `pools.rs` bound the other resources that requests use; a request that is not
-//! long-running has a deadline.
+//! request is authenticated, admitted by `limits` and authorized. Then its handler runs, with a
+//! deadline unless the request is long-running.
 //!
 //! A panic in a handler is a bug that affects one request: it becomes a 500 and a line in the log,
 //! and the server goes on.
@@ -18,46 +17,41 @@ use futures_util::future::BoxFuture;
 use http::header::{ACCEPT, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
-use http_body::Body as _;
 use hyper::body::Incoming;
 use rustls::pki_types::UnixTime;
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use api::limits::{LARGE_BODY_BYTES, REQUEST_TIMEOUT};
 use api::rbac::Attributes;
 use api::{FieldSelector, Status, user};
 use registry::annotations::Annotations;
 use registry::client_request::ClientRequest;
 use registry::history::Sender;
 use registry::{Actor, Registry, Warnings};
-use streams::shares::Owner;
 use streams::upgrade::Upgrade;
 
-use super::access::{self, Access, Authorization, Seat};
+use super::access::{self, Access, Authorization};
 use super::aggregator::{self, Aggregator};
 use super::attributes::{request_attributes, verb};
 use super::audit::{Audit, AuditRecord};
 use super::authz::Authorizer;
 use super::bearer::TokenAuthenticator;
-use super::cpu_time::{CpuTime, Meter};
 use super::documents::DocumentCache;
-use super::flow_control::{FlowControl, RequestDigest, Ticket};
 use super::identity::ClientCert;
+use super::limits::{Admitted, Limits, Meter, RequestDigest, Ticket};
 use super::listen::{Handler, pin_in_place};
 use super::memo::Memo;
 use super::negotiate::{self, Form, Negotiated};
 use super::peer::Peer;
-use super::pools::{Permit, Pools};
 use super::request_metrics::{Measured, RequestMetrics};
 use super::respond::{self, Body, Encoding};
 use super::review::Review;
-use super::route::{Past, Query, Route, Target, is_read};
+use super::route::{Query, Route, Target, is_read};
 use super::zpages::{self, ZPages};
 use super::{
-    VERSION, admin, body, describe, health, history, impersonate, joining, log_search, options,
-    proxy, resource, token, tunnels,
+    VERSION, admin, describe, health, history, impersonate, joining, log_search, options, proxy,
+    resource, token, tunnels,
 };
 
 /// The state that all handlers share.
@@ -74,10 +68,7 @@ pub(crate) struct Server {
     /// Precedes `stop`: the server still serves, but is no longer ready.
     pub(crate) leaving: CancellationToken,
     pub(crate) quorum: super::quorum::Quorum,
-    pub(crate) flow_control: FlowControl,
-    pub(crate) cpu_time: CpuTime,
-    pub(crate) pools: Pools,
-    pub(crate) rewrites: super::rewrites::Rewrites,
+    pub(crate) limits: Limits,
     pub(crate) log_searches: log_search::Limits,
     pub(crate) tunnels: Arc<tunnels::Tunnels>,
     pub(crate) aggregator: Aggregator,
@@ -98,14 +89,6 @@ struct RequestState<'a> {
     warnings: Warnings,
     measured: Measured<'a>,
     ticket: Ticket,
-}
-
-/// A request that flow control has let through.
-struct Admitted {
-    deadline: Instant,
-    /// The body and the permit for its memory. An error is reported after authorization.
-    body: Result<(Bytes, Option<Permit>), Status>,
-    has_seat: bool,
 }
 
 /// A resource request that has passed authentication and authorization.
@@ -244,16 +227,12 @@ impl Server {
         let attributes = request_attributes(&route, verb, path, &query, &selected);
         let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
 
-        // Flow control comes between authentication and authorization, as upstream.
-        let class = self.flow_control.classify(&actor, &attributes, &peer.flow_rules);
-        let mut digest =
-            RequestDigest { actor: &actor, attributes, verb, path, query: &query, class };
-        self.admit_team(&digest, meter).await?;
+        // Admission comes between authentication and authorization, as upstream's flow control.
         let remote = self.aggregator.find(&route);
         let reads_body = matches!(route, Route::Resource(_)) && remote.is_none() && verb != "watch";
         let body_to_read = if reads_body { Some(&mut body) } else { None };
-        let admitted = self.admit(peer, seat, &mut digest, body_to_read, ticket).await?;
-        meter.received(admitted.body.as_ref().map_or(0, |(body, _)| body.len()));
+        let digest = RequestDigest { actor: &actor, attributes, verb, path, query: &query };
+        let admitted = self.limits.admit(peer, digest, seat, body_to_read, meter, ticket).await?;
 
         self.authorize(peer, authorization, &actor, attributes).await?;
         history::admit(self, &actor, &route, verb)?;
@@ -290,34 +269,10 @@ impl Server {
             warnings: warnings.clone(),
         });
         if resource::is_long_running(&request) {
-            let permit = self.long_running_permit(peer, &request)?;
+            let permit = self.limits.start_long_running(peer, &request)?;
             return Box::pin(resource::handle(self, request, permit)).await;
         }
         self.handle_with_deadline(request, sender, admitted, record).await
-    }
-
-    /// Waits until the request's team has CPU time, and charges the team from then on.
-    async fn admit_team(&self, request: &RequestDigest<'_>, meter: &Meter) -> Result<(), Status> {
-        let Some(team) = request.team() else { return Ok(()) };
-        let RequestDigest { verb, query, .. } = *request;
-
-        let longest = options::timeout(query).unwrap_or(REQUEST_TIMEOUT) / 4;
-        let (bucket, began) = self.cpu_time.admit(team, longest).await?;
-        meter.start(bucket, verb == "watch" || verb == "get" && query.flag("follow"), began);
-        Ok(())
-    }
-
-    /// Takes a long-running request's permit from the shared pool. A node's watch needs none: it
-    /// holds a permit of that node's own pools.
-    fn long_running_permit(
-        &self,
-        peer: &Peer,
-        request: &AuthorizedRequest,
-    ) -> Result<Option<Permit>, Status> {
-        if peer.node().is_some() && request.verb == "watch" {
-            return Ok(None);
-        }
-        Ok(Some(self.pools.long_running_permit(&request.actor)?))
     }
 
     /// Answers a health check or `/version`. These take no seat, but clients look at their headers
@@ -340,7 +295,8 @@ impl Server {
 
         let path = head.uri.path();
         let attributes = Attributes { verb: "get", path: Some(path), ..Attributes::default() };
-        let class = self.flow_control.classify(&Arc::new(actor), &attributes, &Memo::default());
+        let class =
+            self.limits.flow_control.classify(&Arc::new(actor), &attributes, &Memo::default());
         *ticket = Ticket::without_seat(class);
 
         if *route == Route::Health {
@@ -348,43 +304,6 @@ impl Server {
         } else {
             version()
         }
-    }
-
-    /// Reads a resource request's body, unless it is passed on, and then waits for a seat. So a slow
-    /// upload holds no seat, and no error goes to a client that is still sending and may miss it.
-    async fn admit(
-        &self,
-        peer: &Peer,
-        seat: Seat,
-        request: &mut RequestDigest<'_>,
-        body: Option<&mut Incoming>,
-        ticket: &mut Ticket,
-    ) -> Result<Admitted, Status> {
-        let timeout = options::timeout(request.query).unwrap_or(REQUEST_TIMEOUT);
-        let deadline = Instant::now() + timeout;
-        let mut admitted = Admitted { deadline, body: Ok((Bytes::new(), None)), has_seat: false };
-        match seat {
-            Seat::Exempt => return Ok(admitted),
-            Seat::ByPath if request.attributes.path.is_none() => {
-                request.attributes.path = Some(request.path);
-                request.class = self.flow_control.classify(
-                    request.actor,
-                    &request.attributes,
-                    &peer.flow_rules,
-                );
-            }
-            Seat::ByPath | Seat::ByResource => {}
-        }
-
-        if let Some(body) = body
-            && !body.is_end_stream()
-        {
-            let read = timeout_at(deadline, body::read(body, &self.pools, request.actor)).await;
-            admitted.body = read.map_err(|_| timed_out())?;
-        }
-
-        self.flow_control.admit(request, timeout, ticket).await?;
-        Ok(Admitted { has_seat: ticket.has_seat(), ..admitted })
     }
 
     /// Handles an authenticated request whose path names no resource, after [`Self::authorize`].
@@ -406,11 +325,13 @@ impl Server {
             Route::LogSearch => log_search::handle(self.clone(), actor, &head.method, query).await,
             Route::History => history::window(self, actor, query).await,
             Route::Page(page) => zpages::handle(self, page, &head, query),
-            Route::Metrics => Ok(self.metrics.page(&self.flow_control)),
+            Route::Metrics => Ok(self.metrics.page(&self.limits.flow_control)),
             Route::HealthMetrics => Ok(health::slis(self)),
-            Route::FlowControlDump => {
-                self.flow_control.dump(head.uri.path(), query).ok_or_else(Status::no_such_path)
-            }
+            Route::FlowControlDump => self
+                .limits
+                .flow_control
+                .dump(head.uri.path(), query)
+                .ok_or_else(Status::no_such_path),
             Route::OpenIdConfiguration => Ok(token::configuration(self)),
             Route::OpenIdKeys => Ok(token::keys(self)),
             Route::Document(which) => {
@@ -433,28 +354,13 @@ impl Server {
     /// Handles a request that is not long-running, within its deadline.
     async fn handle_with_deadline(
         &self,
-        mut request: Box<AuthorizedRequest>,
+        request: Box<AuthorizedRequest>,
         sender: Sender,
-        Admitted { deadline, body, has_seat }: Admitted,
+        admitted: Admitted,
         record: &mut Option<AuditRecord>,
     ) -> Result<Response<Body>, Status> {
         options::timeout(&request.query)?;
-        let (body, _memory) = body?;
-
-        // A request without a seat of flow control counts against the limit on requests in flight.
-        let _permit = if has_seat {
-            None
-        } else {
-            Some(self.pools.inflight_permit(&request.actor, request.verb)?)
-        };
-
-        let bytes = match request.target.past {
-            // A request for changes compares many versions of an object, which may be large.
-            Some(Past::Changes) => LARGE_BODY_BYTES,
-            _ if body.is_empty() => 0,
-            _ => body::expanded_bytes(&request.headers, &body),
-        };
-        request.body = body;
+        let deadline = admitted.deadline;
         let sent = ClientRequest {
             deadline,
             field_manager: request.query.get("fieldManager").map(str::to_owned),
@@ -462,15 +368,10 @@ impl Server {
             deletes_collection: request.verb == "deletecollection",
         };
 
-        let handling = if bytes < LARGE_BODY_BYTES {
-            self.resource_handler(request, record)
-        } else {
-            // The audit log parses the body, so that waits for the request's turn too.
-            let owner = Owner::of(&request.actor);
-            let handling = async move { self.resource_handler(request, record).await };
-            async move { self.pools.run_large_request(&owner, bytes, handling).await }.boxed()
-        };
-        timeout_at(deadline, sender.scope(sent.scope(handling))).await.map_err(|_| timed_out())?
+        let handler = move |request| self.resource_handler(request, record);
+        let (handling, _held) = self.limits.start(request, admitted, handler)?;
+        let handled = timeout_at(deadline, sender.scope(sent.scope(handling))).await;
+        handled.map_err(|_| Status::timeout(respond::TIMED_OUT))?
     }
 
     /// Passes a request's body to its audit record, and returns the future of its handler.
@@ -594,10 +495,6 @@ fn parse_query(uri: &Uri, route: &Route) -> Result<Query, Status> {
         options::timeout(&query)?;
     }
     Ok(query)
-}
-
-fn timed_out() -> Status {
-    Status::timeout(respond::TIMED_OUT)
 }
 
 /// The resource under which the metrics and the audit log show a request.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::Compatibility;
 use super::aggregator::Remotes;
 use super::discovery::Discovery;
 use super::openapi::OpenApi;
@@ -40,14 +41,15 @@ impl Documents {
 pub(crate) struct DocumentCache {
     /// Where clients reach this server.
     address: SocketAddr,
+    compatibility: Compatibility,
     latest: Mutex<Option<Arc<Documents>>>,
     /// Outlasts the changes of kinds.
     openapi: Arc<tokio::sync::Mutex<OpenApi>>,
 }
 
 impl DocumentCache {
-    pub(crate) fn new(address: SocketAddr) -> Self {
-        Self { address, latest: Mutex::default(), openapi: Arc::default() }
+    pub(crate) fn new(address: SocketAddr, compatibility: Compatibility) -> Self {
+        Self { address, compatibility, latest: Mutex::default(), openapi: Arc::default() }
     }
 
     /// The documents, made anew when a kind came or went.
@@ -62,7 +64,8 @@ impl DocumentCache {
                 Arc::clone(documents)
             }
             _ => {
-                let discovery = Discovery::build(&kinds, &remotes, self.address);
+                let discovery =
+                    Discovery::build(&kinds, &remotes, self.address, self.compatibility);
                 let openapi = Arc::clone(&self.openapi);
                 Arc::clone(latest.insert(Arc::new(Documents {
                     kinds,

@@ -18,8 +18,8 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::dispatch::{AuthorizedRequest, Server};
+use super::limits::Permit;
 use super::negotiate::Form;
-use super::pools::Permit;
 use super::present::ResponseFormat;
 use super::respond::{self, Body, Encoding};
 use super::route::{Past, Query, Route, Target, is_read};
@@ -63,7 +63,7 @@ pub(crate) async fn window(
 
     if let Some(at) = query.get("at") {
         let revision = revision_at(server, actor, at).await?;
-        let _turn = server.pools.past_read_permit(actor).await;
+        let _turn = server.limits.pools.past_read_permit(actor).await;
         let kinds = server.history.deleted_kinds(revision).await?;
         window["deletedResources"] = kinds.iter().map(describe).collect();
     }
@@ -82,7 +82,7 @@ fn describe(kind: &Kind) -> Value {
 pub(crate) async fn revision_at(server: &Server, actor: &Actor, at: &str) -> Result<i64, Status> {
     check_available(server, actor)?;
     let at = parse_time(at)?;
-    let _turn = server.pools.past_read_permit(actor).await;
+    let _turn = server.limits.pools.past_read_permit(actor).await;
     server.history.revision_at(at).await
 }
 
@@ -128,7 +128,7 @@ pub(crate) async fn handle(
     let kind = &find_kind(server, &request).await?;
     resource::check_scope(kind, &request)?;
     let first_revision = first_revision(server, &request).await?;
-    let turn = server.pools.past_read_permit(&request.actor).await;
+    let turn = server.limits.pools.past_read_permit(&request.actor).await;
     let Some(Past::At(text)) = &request.target.past else {
         return changes(server, kind, &request, first_revision).await;
     };

@@ -63,6 +63,10 @@ pub(super) async fn handle(
             refusal => (user, refusal),
         }
     };
+    let grant = grant.and_then(|grant| match peer.address {
+        Some(source) => registrar.certify_for_pods(grant, &request, key, source),
+        None => Ok(grant),
+    });
     // Bodies are audited only for resources, so the keys stay out of the log.
     let attributes = Attributes { verb: "post", path: Some(path), ..Attributes::default() };
     let sender = grant.is_ok().then_some(&user);

@@ -11,7 +11,7 @@
 //! the registry, which components use directly. Its own concerns are the wire (HTTP, media types,
 //! forms), authentication, authorization and limits: everything that a client can make grow
 //! (connections, handshakes, bodies, requests in flight) has a limit at which the client is
-//! refused.
+//! refused. `limits` lists those on requests, in their order.
 
 mod access;
 mod admin;
@@ -23,9 +23,7 @@ mod bearer;
 mod body;
 mod bootstrap;
 mod bootstrap_token;
-mod congestion;
 mod connect;
-mod cpu_time;
 mod credentials;
 mod deleted_claims;
 mod describe;
@@ -33,7 +31,6 @@ mod discovery;
 mod dispatch;
 mod documents;
 mod eviction;
-mod flow_control;
 mod gzip;
 mod health;
 mod history;
@@ -43,13 +40,13 @@ mod impersonate;
 mod joining;
 mod duplicates;
 mod kubelets;
+mod limits;
 mod list;
 mod listen;
 mod log;
 mod log_search;
 mod machines;
 mod negotiate;
-mod node_pools;
 mod observed;
 mod oidc;
 mod openapi;
@@ -57,7 +54,6 @@ mod options;
 mod patch;
 mod peer;
 mod memo;
-mod pools;
 mod present;
 mod quorum;
 mod request_metrics;
@@ -65,7 +61,6 @@ mod resource;
 mod resource_metrics;
 mod respond;
 mod review;
-mod rewrites;
 mod route;
 mod stream;
 mod proxy;
@@ -161,7 +156,7 @@ pub struct Config {
     pub bootstrapped: tokio::sync::watch::Sender<bool>,
 }
 
-/// Behaviour of kube-apiserver that test suites rely on. A cluster's own server has none of it.
+/// Behaviour of kube-apiserver that test suites and add-ons rely on. By default a server has none of it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Compatibility {
     /// Only upstream's built-in objects are created, and `/healthz` waits for them.
@@ -174,6 +169,8 @@ pub struct Compatibility {
     pub is_node_authorizer_disabled: bool,
     /// The admission plugin `OwnerReferencesPermissionEnforcement` is on.
     pub checks_owner_references: bool,
+    /// Only an APIService can provide `metrics.k8s.io`.
+    pub is_resource_metrics_disabled: bool,
 }
 
 /// Wraps the validator that every write of a client passes, to add checks to it.
@@ -250,14 +247,11 @@ async fn serve(
         stop: stop.clone(),
         leaving: leaving.clone(),
         quorum: quorum::Quorum::default(),
-        flow_control: flow_control::FlowControl::new(!config.is_flow_control_disabled),
-        cpu_time: cpu_time::CpuTime::new(),
-        pools: pools::Pools::new(),
-        rewrites: rewrites::Rewrites::default(),
+        limits: limits::Limits::new(!config.is_flow_control_disabled),
         log_searches: log_search::Limits::default(),
         tunnels: tunnels::Tunnels::new(&config.registry, machines.clone()),
         aggregator: aggregator::Aggregator::default(),
-        documents: documents::DocumentCache::new(config.advertise),
+        documents: documents::DocumentCache::new(config.advertise, config.compatibility),
         zpages,
         compatibility: config.compatibility,
         metrics: request_metrics::RequestMetrics::new(),
@@ -286,8 +280,8 @@ async fn serve(
     let renewing = stop.run_until_cancelled(credentials.follow_identity(config.identities));
     let following = definitions.follow(stop.clone());
     let probed = Arc::clone(&server);
-    tasks.spawn_transient(Box::pin(async move { probed.cpu_time.congestion.probe().await }));
-    let prioritizing = stop.run_until_cancelled(server.flow_control.run(&config.registry));
+    tasks.spawn_transient(Box::pin(async move { probed.limits.probe_congestion().await }));
+    let prioritizing = stop.run_until_cancelled(server.limits.flow_control.run(&config.registry));
     let following = futures_util::future::join3(following, prioritizing, aggregator::run(&server));
     let images = images::maintain(&server);
 

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::dispatch::{AuthorizedRequest, Server};
-use super::pools::Permit;
+use super::limits::Permit;
 use super::present::ResponseFormat;
 use super::respond::{self, Body};
 use super::{gzip, history, options};
@@ -40,8 +40,11 @@ pub(crate) async fn handle(
     let options = options::list(kind, &request.query)?;
     let namespace = if kind.namespaced { request.target.namespace.as_deref() } else { None };
     let is_exact = options.version_match == Some(Match::Exact);
-    let turn =
-        if is_exact { Some(server.pools.past_read_permit(&request.actor).await) } else { None };
+    let turn = if is_exact {
+        Some(server.limits.pools.past_read_permit(&request.actor).await)
+    } else {
+        None
+    };
     let listing = server.registry.listing(kind, namespace, &options).await?;
     if options.continue_token.is_some() || !matches!(&*options.resource_version, "" | "0") {
         Box::pin(history::check_revision(server, kind, request, listing.revision())).await?;
@@ -65,7 +68,7 @@ pub(crate) async fn send(
         return Ok(respond::bytes(StatusCode::OK, format.encoding.media, first));
     }
     // Only long lists need a permit, so only they wait behind slow clients.
-    let permit = server.pools.list_permit(actor).await;
+    let permit = server.limits.pools.list_permit(actor).await;
     let (to, frames) = mpsc::channel(1);
     let mut writer = JoinSet::new();
     writer.spawn(write(list, first, to, permit));

@@ -32,8 +32,8 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::credentials::{Credentials, Loaded};
+use super::limits::NodePermit;
 use super::machines::Machines;
-use super::node_pools::Permit;
 use super::peer::{ConnectionLimiter, ConnectionSlot, Peer, RequestGuard};
 use super::respond::{self, Body, Encoding};
 use api::limits::{
@@ -277,7 +277,7 @@ async fn serve<H: Handler>(
 /// A response body. Until it ends, its request counts as running and keeps a node's permit.
 struct Guarded {
     body: Body,
-    _guards: (RequestGuard, Option<Permit>),
+    _guards: (RequestGuard, Option<NodePermit>),
 }
 
 impl http_body::Body for Guarded {

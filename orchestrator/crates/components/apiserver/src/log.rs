@@ -4,7 +4,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Response, StatusCode};
 
 use super::dispatch::{AuthorizedRequest, Server};
-use super::pools::Permit;
+use super::limits::Permit;
 use super::respond::{self, Body};
 use super::route::Query;
 use super::{backend, stream};

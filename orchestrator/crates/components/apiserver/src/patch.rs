@@ -11,7 +11,7 @@ use api::patch::Patch;
 use api::rbac::Attributes;
 use api::schema::FieldValidation;
 use api::{Kind, Object, Status};
-use registry::{Subresource, WriteOptions};
+use registry::{Subresource, Update, Updated, WriteOptions};
 
 pub(super) const JSON: &str = "application/json-patch+json";
 pub(super) const MERGE: &str = "application/merge-patch+json";
@@ -32,22 +32,19 @@ pub(super) async fn handle(
     let media = body::media_type(&request.headers);
     let options = options::patch(&request, media == APPLY)?;
 
-    let (code, object, is_rewritten) = if media == APPLY {
-        let applying = std::pin::pin!(apply(server, kind, subresource, &request, &options));
-        let (applied, is_rewritten) = registry::detect_rewrite(applying).await;
-        let (code, object) = applied?;
-        (code, object, is_rewritten)
+    let (code, Updated { object, is_rewritten }) = if media == APPLY {
+        apply(server, kind, subresource, &request, &options).await?
     } else {
         let patch = document(kind, &media, &request, &options)?;
         let key = key(kind, &request)?;
-        let patching =
-            server.registry.patch(&request.actor, kind, &key, subresource, &patch, &options);
-        let (patched, is_rewritten) = registry::detect_rewrite(patching).await;
-        (StatusCode::OK, patched?, is_rewritten)
+        let update = Update::Patch(&patch);
+        let writing =
+            server.registry.write(&request.actor, kind, &key, subresource, update, &options);
+        (StatusCode::OK, writing.await?)
     };
 
     let kind = subresource.kind(kind);
-    Ok(server.rewrites.respond(&request, &format, code, kind, object, is_rewritten))
+    Ok(server.limits.rewrites.respond(&request, &format, code, kind, object, is_rewritten))
 }
 
 fn document(
@@ -86,23 +83,25 @@ async fn apply(
     subresource: Subresource,
     request: &AuthorizedRequest,
     options: &WriteOptions,
-) -> Result<(StatusCode, Object), Status> {
+) -> Result<(StatusCode, Updated), Status> {
     let config = configuration(request, options)?;
     let key = key(kind, request)?;
     let registry = &server.registry;
     let actor = &request.actor;
 
     for _ in 0..ATTEMPTS_MAX {
-        match registry.apply(actor, kind, &key, subresource, &config, options).await {
+        let update = Update::Apply(&config);
+        match registry.write(actor, kind, &key, subresource, update, options).await {
             Err(status) if status.is_not_found() && subresource == Subresource::Main => {}
             done => return Ok((StatusCode::OK, done?)),
         }
 
         may_create(server, kind, request).await?;
-        match registry.create_applied(actor, kind, &key, &config, options).await {
-            Err(status) if status.is_already_exists() => {}
-            done => return Ok((StatusCode::CREATED, done?)),
-        }
+        let object = match registry.create_applied(actor, kind, &key, &config, options).await {
+            Err(status) if status.is_already_exists() => continue,
+            done => done?,
+        };
+        return Ok((StatusCode::CREATED, Updated { object, is_rewritten: false }));
     }
     Err(Status::modified(kind, &key.name))
 }

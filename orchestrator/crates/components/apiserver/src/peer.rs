@@ -19,10 +19,9 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::bearer::LastToken;
-use super::flow_control::UserRules;
 use super::identity::ClientCert;
+use super::limits::{NodePools, UserRules};
 use super::memo::Memo;
-use super::node_pools::NodePools;
 use api::limits::{CONNECTIONS_MAX, IDLE_TIMEOUT, NODE_CONNECTIONS_MAX, UNAUTHENTICATED_MAX};
 use master_runtime::rbac::Grant;
 use registry::Actor;

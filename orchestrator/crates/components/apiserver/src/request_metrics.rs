@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use rustls::pki_types::UnixTime;
 
 use super::access::STREAMS;
-use super::flow_control::FlowControl;
 use super::identity::ClientCert;
+use super::limits::FlowControl;
 use super::respond::{self, Body};
 use super::route::{Query, Target};
 use metrics::{Histogram, Page};
@@ -41,10 +41,7 @@ const EXPIRATION_BUCKETS: [u32; 14] = [
     0, 1800, 3600, 7200, 21_600, 43_200, 86_400, 172_800, 345_600, 604_800, 2_592_000, 7_776_000,
     15_552_000, 31_104_000,
 ];
-const TERMINATIONS: (&str, &str) = (
-    "apiserver_request_terminations_total",
-    "Requests that were refused for overload, or cut off at their deadline.",
-);
+const TERMINATIONS: &str = "apiserver_request_terminations_total";
 const SUBRESOURCES: [&str; 9] = [
     "approval",
     "binding",
@@ -222,25 +219,21 @@ impl RequestMetrics {
         deprecated.sort_unstable();
         deprecated.dedup();
         for labels in deprecated {
-            let help = "Deprecated resources that clients have asked for.";
-            page.sample("apiserver_requested_deprecated_apis", help, &labels, 1.0);
+            page.sample("apiserver_requested_deprecated_apis", &labels, 1.0);
         }
         // Without a series, queries could not tell "none" from "not measured".
-        page.sample(TERMINATIONS.0, TERMINATIONS.1, &[], 0.0);
+        page.sample(TERMINATIONS, &[], 0.0);
         page.include(
             "apiserver_client_certificate_expiration_seconds",
-            "Time for which the certificate of a request was still valid",
             self.certificate_seconds.clone(),
         );
         for (name, one) in &*self.api_services.lock() {
             let name = ("name", name.as_str());
             let value = u8::from(one.is_unavailable).into();
-            let help = "Whether an APIService is unavailable.";
-            page.sample("aggregator_unavailable_apiservice", help, &[name], value);
+            page.sample("aggregator_unavailable_apiservice", &[name], value);
             for (&reason, &count) in &one.outages {
-                let help = "Outages of an APIService.";
                 let labels = [name, ("reason", reason)];
-                page.sample("aggregator_unavailable_apiservice_total", help, &labels, count.into());
+                page.sample("aggregator_unavailable_apiservice_total", &labels, count.into());
             }
         }
         respond::bytes(StatusCode::OK, metrics::CONTENT_TYPE, page.into_text())
@@ -352,16 +345,15 @@ impl Series {
         for (code, count) in self.codes.iter().filter_map(OnceLock::get) {
             let labels = [&labels[..], &[("code", code.as_str())]].concat();
             let count = count.load(Ordering::Relaxed) as f64;
-            page.sample("apiserver_request_total", "Requests that were answered.", &labels, count);
+            page.sample("apiserver_request_total", &labels, count);
             if self.operation.was_terminated(*code) {
-                page.sample(TERMINATIONS.0, TERMINATIONS.1, &labels, count);
+                page.sample(TERMINATIONS, &labels, count);
             }
         }
         if !self.operation.is_long_running() {
-            let help = "Time until the response begins.";
-            page.histogram("apiserver_request_duration_seconds", help, &labels, &self.seconds);
+            page.histogram("apiserver_request_duration_seconds", &labels, &self.seconds);
             let name = "apiserver_request_sli_duration_seconds";
-            page.histogram(name, help, &labels, &self.sli_seconds);
+            page.histogram(name, &labels, &self.sli_seconds);
         }
     }
 }

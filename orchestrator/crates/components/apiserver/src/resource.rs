@@ -4,20 +4,24 @@
 //! errors of the wire (its query, and the body's kind, name and namespace against the path's) and
 //! passed to the registry, and the result is encoded in the negotiated format.
 
+use http::header::USER_AGENT;
 use http::{Response, StatusCode};
 
 use super::dispatch::{AuthorizedRequest, Server};
+use super::limits::Permit;
 use super::listen::pin_in_place;
 use super::negotiate::{Form, PROTOBUF};
 use super::options;
-use super::pools::Permit;
 use super::respond::{self, Body};
 use super::route::Target;
 use super::{body, health, list, log, patch, present, stream, watch};
 use api::kinds::{ADMISSION_GROUP, COMPONENT_STATUS, NAMESPACE};
 use api::rbac::Attributes;
 use api::{Key, Kind, Object, Status, schema, status};
-use registry::{Deleted, Fetched, Item, Subresource, WriteOptions, fill_type, parse_revision};
+use registry::builtin_crds::Bundled;
+use registry::{
+    Deleted, Fetched, Item, Subresource, Update, Updated, WriteOptions, fill_type, parse_revision,
+};
 
 /// Whether the response may last as long as the client likes.
 pub(crate) fn is_long_running(request: &AuthorizedRequest) -> bool {
@@ -66,7 +70,7 @@ pub(crate) async fn handle(
         connection::own_task().await;
     }
 
-    server.rewrites.admit(&request)?;
+    server.limits.rewrites.admit(&request)?;
     if let Some(warning) = kind.validation().deprecation_warning() {
         request.warnings.add(warning);
     }
@@ -243,6 +247,13 @@ async fn get(
     }
 
     let key = key(kind, request)?;
+    if let Some(bundled) = Bundled::named(kind, &key.name)
+        && is_helm(request)
+        && Box::pin(bundled.is_stand_in(&server.registry)).await?
+    {
+        return Err(Status::not_found(kind, &key.name));
+    }
+
     let item = match (subresource, format.wire_format()) {
         (Subresource::Scale, _) => {
             Item::Decoded(Box::pin(server.registry.get_subresource(kind, &key, subresource)).await?)
@@ -256,6 +267,15 @@ async fn get(
         (_, None) => server.registry.get_item(kind, &key).await?,
     };
     Ok(format.respond(subresource.kind(kind), item))
+}
+
+/// Whether the client is Helm, or a program around it such as Flux's `helm-controller`.
+///
+/// Helm refuses a chart if one of its objects exists without the name of the release, which the
+/// request does not tell. So Helm alone must not see an unused bundled definition. All others must:
+/// many controllers look for a definition before they use its kind.
+fn is_helm(request: &AuthorizedRequest) -> bool {
+    options::product(request.headers.get(USER_AGENT)).to_ascii_lowercase().contains("helm")
 }
 
 /// The namespace a collection is limited to.
@@ -276,7 +296,7 @@ async fn create(
     }
 
     let created = server.registry.create_checked(&request.actor, kind, object, &options).await?;
-    Ok(server.rewrites.respond(&request, &format, StatusCode::CREATED, kind, created, false))
+    Ok(server.limits.rewrites.respond(&request, &format, StatusCode::CREATED, kind, created, false))
 }
 
 async fn update(
@@ -316,7 +336,7 @@ async fn update(
     let mut for_first_attempt = Some(object);
     let mut for_retries = None::<Result<Object, Status>>;
     let decode = || self::object(kind, &request, &options, subresource);
-    let sent = || match for_first_attempt.take() {
+    let mut sent = || match for_first_attempt.take() {
         Some(object) => Ok(object),
         None => for_retries.get_or_insert_with(decode).clone(),
     };
@@ -325,20 +345,21 @@ async fn update(
     let actor = &request.actor;
     let creates = subresource == Subresource::Main
         && kind.stored().update_strategy().allow_create_on_update();
-    let updating = registry.update_checked(actor, kind, &key, subresource, sent, &options);
-    let (updated, is_rewritten) = registry::detect_rewrite(updating).await;
-    let (code, updated) = match updated {
+    let update = Update::Replace(&mut sent);
+    let updated = registry.write(actor, kind, &key, subresource, update, &options).await;
+    let (code, Updated { object, is_rewritten }) = match updated {
         Err(status) if status.is_not_found() && creates => {
             patch::may_create(server, kind, &request).await?;
             let mut object = decode()?;
             object.copy(&Object::new(kind, &key), "/metadata/namespace");
-            (StatusCode::CREATED, registry.create_by_update(actor, kind, object, &options).await?)
+            let object = registry.create_by_update(actor, kind, object, &options).await?;
+            (StatusCode::CREATED, Updated { object, is_rewritten: false })
         }
         updated => (StatusCode::OK, updated?),
     };
 
     let kind = subresource.kind(kind);
-    Ok(server.rewrites.respond(&request, &format, code, kind, updated, is_rewritten))
+    Ok(server.limits.rewrites.respond(&request, &format, code, kind, object, is_rewritten))
 }
 
 async fn delete(
@@ -386,7 +407,7 @@ async fn delete_collection(
     let options = options::delete(kind, &request)?;
     let which = options::list(kind, &request.query)?;
     let namespace = namespace(kind, &request);
-    let _permit = server.pools.list_permit(&request.actor).await;
+    let _permit = server.limits.pools.list_permit(&request.actor).await;
 
     let mut text = Vec::new();
     let mut first = true;

@@ -18,7 +18,7 @@ use super::negotiate::Form;
 use super::present::ResponseFormat;
 use super::respond::Body;
 use super::route::Target;
-use super::{options, resource};
+use super::{Compatibility, options, resource};
 use api::kinds::strategy::{KindStrategy, TableConvertor, impl_defaults};
 use api::kinds::{NODE, POD, Resource, mirror_pod};
 use api::quantity::Format;
@@ -81,9 +81,9 @@ const LAYOUT: Layout = Layout {
 };
 
 /// The versions of the group that are served here.
-pub(super) fn groups(remotes: &Remotes) -> Vec<(String, String)> {
+pub(super) fn groups(remotes: &Remotes, compatibility: Compatibility) -> Vec<(String, String)> {
     let replaced = remotes.keys().any(|(group, _)| group == GROUP);
-    if replaced {
+    if replaced || compatibility.is_resource_metrics_disabled {
         return Vec::new();
     }
     VERSIONS.iter().map(|version| (GROUP.into(), (*version).into())).collect()
@@ -98,7 +98,9 @@ pub(super) fn find<'a>(server: &Server, target: &Target) -> Option<&'a Kind> {
     let kind = in_group(&target.group, &target.version)
         .into_iter()
         .find(|kind| kind.plural == target.resource)?;
-    if target.subresource.is_some() || groups(&server.aggregator.remotes()).is_empty() {
+    if target.subresource.is_some()
+        || groups(&server.aggregator.remotes(), server.compatibility).is_empty()
+    {
         return None;
     }
     Some(kind)

@@ -12,7 +12,7 @@ use http_body_util::BodyExt as _;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::dispatch::{AuthorizedRequest, Server};
-use super::pools::Permit;
+use super::limits::Permit;
 use super::respond::{self, Body};
 use super::route::{Query, Target};
 use super::{backend, log};

@@ -27,9 +27,9 @@ use streams::shares::{Owner, Pool, Refusal};
 use streams::upgrade::Upgrade;
 
 use super::dispatch::Server;
+use super::limits::Permit;
 use super::machines::Machines;
 use super::peer::Peer;
-use super::pools::Permit;
 use super::respond::{self, Body};
 
 /// How long a joined node without a tunnel is waited for: it or this server may just have started.

@@ -25,9 +25,8 @@ use tokio::time::{Instant, sleep};
 use tokio_tungstenite::tungstenite::Message;
 
 use super::dispatch::{AuthorizedRequest, Server};
-use super::flow_control::InitialEvents;
+use super::limits::{InitialEvents, Permit};
 use super::negotiate::{STREAMED, YAML};
-use super::pools::Permit;
 use super::present::ResponseFormat;
 use super::respond::Body;
 use super::route::Query;

@@ -4,6 +4,7 @@
 //! controllers `service`, `node` and `route` call it and write the results into objects. [`Local`]
 //! is the provider for machines outside any cloud.
 
+mod contest;
 mod exposed_nodes;
 mod local;
 mod node;
@@ -26,6 +27,8 @@ pub use local::Local;
 use master_runtime::{Api, Context};
 pub use service::withdraw;
 
+const ELECTION: &str = "cloud-controller";
+
 /// The future that a provider's methods return.
 pub type Call<'a, T> = BoxFuture<'a, io::Result<T>>;
 
@@ -47,6 +50,12 @@ pub trait Provider: Send + Sync {
     /// nodes with endpoints under the external traffic policy `Local`.
     fn checks_health(&self) -> bool {
         true
+    }
+
+    /// Whether it leaves a Service to another controller that gives it an address.
+    #[doc(hidden)]
+    fn gives_way(&self) -> bool {
+        false
     }
 
     /// Tells of each node at the beginning of a term, and then of each change that matters to load
@@ -135,9 +144,24 @@ pub async fn run(context: Context, config: Config) -> Result<(), Error> {
             drive(&context, routes, context.token()).await;
         }
     };
-    let elected =
-        context.lead("cloud-controller", |term| Box::pin(lead(&context, &provider, term)));
+    let elected = context.lead(ELECTION, |term| Box::pin(lead(&context, &provider, term)));
     tokio::join!(elected, routes).0
+}
+
+/// Runs only the node controller. Without a provider, it offers the nodes to a cloud's own controller.
+#[tasks::boxed]
+pub async fn run_for_nodes(
+    context: Context,
+    provider: Option<Arc<dyn Provider>>,
+) -> Result<(), Error> {
+    let lead = async |term: CancellationToken| {
+        let nodes = node::NodeController::new(&context, provider.clone());
+        if term.run_until_cancelled(context.caches.synced()).await.is_some() {
+            drive(&context, nodes, term).await;
+        }
+        Ok(())
+    };
+    context.lead(ELECTION, |term| Box::pin(lead(term))).await
 }
 
 async fn lead(
@@ -153,7 +177,7 @@ async fn lead(
         caches.get(),
         Arc::clone(provider),
     );
-    let nodes = node::NodeController::new(context, Arc::clone(provider));
+    let nodes = node::NodeController::new(context, Some(Arc::clone(provider)));
     if term.run_until_cancelled(context.caches.synced()).await.is_some() {
         services.0.restore().await;
         tokio::join!(drive(context, services, term.clone()), drive(context, nodes, term));

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::exposed_nodes::{ExposedNodes, is_ours, port_name};
+use super::node::INSTANCE_TYPE;
 use super::{Call, Instance, Provider};
 use api::{Cidr, IpRange, Key};
 use controller_runtime::exposure::{self, ADDRESSES_MAX, PROVIDER};
@@ -161,7 +162,7 @@ impl Provider for Local {
         let is_machine = exposure::address_of(node).is_some() && is_ours(node);
         let instance = (node.meta.name == self.node || is_machine).then(|| Instance {
             provider_id: format!("{PROVIDER}://{}", node.meta.name),
-            labels: vec![("node.kubernetes.io/instance-type", PROVIDER.to_owned())],
+            labels: vec![(INSTANCE_TYPE, PROVIDER.to_owned())],
         });
         Box::pin(ready(Ok(instance)))
     }
@@ -188,6 +189,10 @@ impl Provider for Local {
 
     fn checks_health(&self) -> bool {
         false
+    }
+
+    fn gives_way(&self) -> bool {
+        true
     }
 
     fn begin_term(&self) {

@@ -1,7 +1,7 @@
 //! Keeps a load balancer for each Service of that type, and its address in the Service's status.
 //!
 //! A finalizer marks the Services that this controller manages. A Service with a
-//! `loadBalancerClass`, or with an address from another controller, is left alone.
+//! `loadBalancerClass`, or with an address from another controller, is left alone: see [`super::contest`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -11,13 +11,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
+use super::contest::{self, Contest};
+use super::exposed_nodes::is_ours;
 use super::{Provider, failed};
 use api::kinds::SERVICE;
 use api::lifecycle::Subresource;
-use api::{Key, Object};
+use api::{Ips, Key, Object};
 use controller_runtime::exposure::{
-    FINALIZER, ReservedPorts, batch_period, is_included, is_managed,
+    FINALIZER, ReservedPorts, addresses_of, batch_period, is_included, is_managed,
 };
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Index, Node, ObjectRef, Service};
@@ -34,6 +37,8 @@ pub(super) struct ServiceController {
     slices: Cache<EndpointSlice>,
     /// The last failure of each Service, which is reported once.
     failures: Mutex<BTreeMap<Key, String>>,
+    /// Has an entry for each Service that this controller has served in its term.
+    contests: Mutex<BTreeMap<Key, Contest>>,
 }
 
 impl ServiceController {
@@ -78,13 +83,26 @@ impl ServiceController {
                 queue.add_after(service.meta.key(), batch_period(&all));
             }
         });
-        (Self { provider, services, nodes, slices, failures: Mutex::default() }, work)
+        (
+            Self {
+                provider,
+                services,
+                nodes,
+                slices,
+                failures: Mutex::default(),
+                contests: Mutex::default(),
+            },
+            work,
+        )
     }
 
     /// After a start, Services that had an address get it before those that wait for one.
     pub(super) async fn restore(&self) {
         for service in self.services.list() {
-            if is_managed(&service) && service.status.address().is_some() {
+            if is_managed(&service)
+                && service.status.address().is_some()
+                && !(self.provider.gives_way() && contest::lacks_ports(&service))
+            {
                 // After a failure, the reconcile fails again and reports it.
                 let _ = self.provider.ensure_load_balancer(&service, &self.nodes(&service)).await;
             }
@@ -124,7 +142,43 @@ impl ServiceController {
         }
     }
 
+    /// Whether another controller has given the Service its address.
+    async fn is_foreign(&self, service: &Service, api: &Api) -> Result<bool, Error> {
+        let ingress = &service.status.load_balancer["ingress"];
+        let is_known = |contest: &Contest| contest.has_published(ingress);
+        if self.contests.lock().get(&service.meta.key()).is_some_and(is_known) {
+            return Ok(false);
+        }
+        is_foreign(service, &self.nodes, api).await
+    }
+
+    /// Leaves a Service to the controller that has given it an address.
+    async fn give_way(&self, service: &Service, api: &Api) -> Result<Next, Error> {
+        let key = service.meta.key();
+        self.provider.delete_load_balancer(&key).await.map_err(failed)?;
+        // A cloud's controller has the same finalizer, so it is removed only once.
+        if self.contests.lock().contains_key(&key) {
+            remove_finalizer(service, api).await?;
+            self.contests.lock().remove(&key);
+            report_contest(service, api);
+        }
+        Ok(Next::Await)
+    }
+
     async fn ensure(&self, service: &Service, api: &Api) -> Result<Next, Error> {
+        let key = service.meta.key();
+        let stored = &service.status.load_balancer["ingress"];
+        let delay = self
+            .contests
+            .lock()
+            .entry(key.clone())
+            .or_default()
+            .delay(stored, Instant::now().into_std());
+        if let Some(delay) = delay {
+            report_contest(service, api);
+            return Ok(Next::After(delay));
+        }
+
         let about = ObjectRef::to(service);
         let ensured = self.provider.ensure_load_balancer(service, &self.nodes(service)).await;
         if ensured.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
@@ -146,7 +200,7 @@ impl ServiceController {
                 _ => return Err(failed(error)),
             },
         };
-        if service.status.load_balancer["ingress"] != status["ingress"] {
+        if *stored != status["ingress"] {
             let set = |object: &mut Object| object.set("/status/loadBalancer", status.clone());
             api.update(service, Subresource::Status, set).await?;
             if next == Next::Await {
@@ -154,8 +208,46 @@ impl ServiceController {
                 api.report(&about, Severity::Normal, "EnsuredLoadBalancer", message);
             }
         }
+        self.contests
+            .lock()
+            .entry(key)
+            .or_default()
+            .publish(&status["ingress"], Instant::now().into_std());
         Ok(next)
     }
+}
+
+/// Whether another controller has given the Service its address. kube-vip lists ports as we do, so
+/// then the field manager tells. A node's address is ours also if a restore has written it.
+async fn is_foreign(service: &Service, nodes: &Cache<Node>, api: &Api) -> Result<bool, Error> {
+    if service.status.address().is_none() || contest::lacks_ports(service) {
+        return Ok(contest::lacks_ports(service));
+    }
+    let Some(stored) = api.get(&SERVICE, &service.meta.key()).await? else { return Ok(false) };
+    let is_of_other =
+        contest::address_managers(&stored).any(|name| name != ServiceController::NAME);
+    Ok(is_of_other && !is_at_node(service, nodes))
+}
+
+fn is_at_node(service: &Service, nodes: &Cache<Node>) -> bool {
+    let nodes = nodes.list();
+    let mut addresses = nodes.iter().filter_map(|node| addresses_of(node)).flat_map(Ips::iter);
+    addresses.any(|address| is_at(service, address))
+}
+
+fn is_at(service: &Service, address: IpAddr) -> bool {
+    service.status.address().is_some_and(|published| published.parse() == Ok(address))
+}
+
+fn report_contest(service: &Service, api: &Api) {
+    let message = "Another controller writes this Service's address, so the built-in load balancer \
+                   gives way. To turn it off, start a master with --disable servicelb";
+    api.report(
+        &ObjectRef::to(service),
+        Severity::Warning,
+        "LoadBalancerContested",
+        message.to_owned(),
+    );
 }
 
 /// The load balancer status. It lists the ports, so that the proxy forwards only granted ports.
@@ -173,30 +265,45 @@ async fn release(service: &Service, api: &Api) -> Result<(), Error> {
         let clear = |object: &mut Object| object.set("/status/loadBalancer", json!({}));
         api.update(service, Subresource::Status, clear).await?;
     }
+    remove_finalizer(service, api).await?;
+    let message = "Deleted load balancer".to_owned();
+    api.report(&ObjectRef::to(service), Severity::Normal, "DeletedLoadBalancer", message);
+    Ok(())
+}
+
+async fn remove_finalizer(service: &Service, api: &Api) -> Result<(), Error> {
     let remove = |object: &mut Object| {
         if object.uid() == service.meta.uid {
             object.remove_finalizer(FINALIZER);
         }
         Ok(())
     };
-    api.modify(&SERVICE, &service.meta.key(), Subresource::Main, remove).await?;
-    let message = "Deleted load balancer".to_owned();
-    api.report(&ObjectRef::to(service), Severity::Normal, "DeletedLoadBalancer", message);
-    Ok(())
+    api.modify(&SERVICE, &service.meta.key(), Subresource::Main, remove).await.map(drop)
 }
 
-/// Releases the Services to which an earlier run gave `address`, or no address yet.
+/// Releases the Services to which an earlier run gave `address` or that of another node, and those
+/// that it has only marked.
 #[tasks::boxed]
 pub async fn withdraw(context: &Context, address: IpAddr) -> Result<(), Error> {
     let services = context.caches.get::<Service>();
+    let nodes = context.caches.get::<Node>();
     let api = context.api(ServiceController::NAME);
     services.synced().await;
-    for service in services.list() {
-        let points = service.status.load_balancer["ingress"].as_array();
-        let has_it =
-            |points: &Vec<Value>| points.iter().any(|point| point["ip"] == address.to_string());
-        if is_managed(&service) && points.is_none_or(has_it) {
-            release(&service, &api).await?;
+    nodes.synced().await;
+
+    let has_cloud = !nodes.list().iter().all(|node| is_ours(node));
+    for service in services.list().iter().filter(|service| is_managed(service)) {
+        // A cloud's controller has the same finalizer.
+        let Some(stored) = api.get(&SERVICE, &service.meta.key()).await? else { continue };
+        let is_marked =
+            contest::finalizer_managers(&stored).any(|name| name == ServiceController::NAME);
+        if is_foreign(service, &nodes, &api).await? {
+            if is_marked {
+                remove_finalizer(service, &api).await?;
+            }
+        } else if is_marked || !has_cloud || is_at(service, address) || is_at_node(service, &nodes)
+        {
+            release(service, &api).await?;
         }
     }
     Ok(())
@@ -214,12 +321,16 @@ impl Controller<Api> for ServiceController {
         match self.services.get(key) {
             Some(service) if service.meta.malformed.is_some() => {}
             Some(service) if service.wants_load_balancer() && !service.meta.is_deleting() => {
+                let is_foreign = self.is_foreign(&service, api).await?;
+                if is_foreign && self.provider.gives_way() {
+                    return self.give_way(&service, api).await;
+                }
                 if is_managed(&service) {
                     return self.ensure(&service, api).await;
                 }
                 // `kubectl replace` drops the finalizer and keeps the status.
-                let ports = &service.status.load_balancer["ingress"][0]["ports"];
-                if service.status.address().is_none() || ports.is_array() {
+                if !is_foreign {
+                    self.contests.lock().entry(key.clone()).or_default();
                     api.update(&*service, Subresource::Main, |object| {
                         object.add_finalizer(FINALIZER)
                     })
@@ -229,6 +340,7 @@ impl Controller<Api> for ServiceController {
             unwanted => {
                 self.provider.delete_load_balancer(key).await.map_err(failed)?;
                 self.record_failure(key.clone(), None);
+                self.contests.lock().remove(key);
                 if let Some(service) = unwanted.filter(|service| is_managed(service)) {
                     release(&service, api).await?;
                 }

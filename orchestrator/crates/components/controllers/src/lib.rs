@@ -117,6 +117,8 @@ pub struct Config {
     /// The cluster is a federation's hub, whose objects are templates: no controller makes a pod,
     /// binds a volume or writes the status of a workload.
     pub is_hub: bool,
+    /// Whether claims get new local volumes. Those that exist are kept and reclaimed in any case.
+    pub provisions_volumes: bool,
 }
 
 /// The cluster's CA at one time.
@@ -197,9 +199,7 @@ fn of_workloads(context: &Context, config: &Config) -> Vec<Runner> {
         runner(context, volume::volumes::VolumeController::new),
         runner(context, volume::attach::AttachDetachController::new),
         runner(context, volume::ephemeral::EphemeralVolumeController::new),
-        runner(context, |context| {
-            volume::local_path::LocalPathProvisioner::new(context, config.history_retention)
-        }),
+        runner(context, |context| volume::local_path::LocalPathProvisioner::new(context, config)),
         runner(context, daemonset::DaemonSetController::new),
         runner(context, cronjob::CronJobController::new),
         runner(context, job::JobController::new),

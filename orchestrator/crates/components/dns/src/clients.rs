@@ -9,14 +9,17 @@ use api::cluster_dns::PORT;
 use api::{HasFamily as _, IpRanges};
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Clients {
-    server: IpAddr,
-    pods: IpRanges,
+pub(super) enum Clients {
+    All,
+    /// All but those on the internet. `pods` is the cluster's range.
+    NotInternet {
+        pods: IpRanges,
+    },
 }
 
 impl Clients {
     pub(super) fn new(server: IpAddr, pods: IpRanges) -> Self {
-        Self { server, pods }
+        if is_global_ipv6(server) { Self::NotInternet { pods } } else { Self::All }
     }
 
     pub(super) fn allows(self, client: IpAddr) -> bool {
@@ -24,7 +27,10 @@ impl Clients {
     }
 
     fn may_be_on_internet(self, client: IpAddr) -> bool {
-        is_global_ipv6(self.server) && is_global_ipv6(client) && !self.pods.contains(client)
+        match self {
+            Self::All => false,
+            Self::NotInternet { pods } => is_global_ipv6(client) && !pods.contains(client),
+        }
     }
 }
 

@@ -110,25 +110,20 @@ impl Instruments {
 impl Collect for Instruments {
     fn collect(&self, page: &mut Page) {
         let version = [("version", concat!("orchestrator-", env!("CARGO_PKG_VERSION")))];
-        page.sample("coredns_build_info", "The version of the DNS server.", &version, 1.0);
-        page.include("coredns_dns_requests", "Queries", self.requests.clone());
-        let help = "Queries that ask for DNSSEC records";
-        page.include("coredns_dns_do_requests", help, self.dnssec_requests.clone());
-        page.include("coredns_dns_responses", "Responses", self.responses.clone());
-        let help = "Time until a response";
-        page.include("coredns_dns_request_duration_seconds", help, self.seconds.clone());
-        page.include("coredns_dns_request_size_bytes", "Queries", self.request_bytes.clone());
-        page.include("coredns_dns_response_size_bytes", "Responses", self.response_bytes.clone());
-        let help = "Queries for names outside the cluster that a cache answered";
-        page.include("coredns_cache_hits", help, self.cache_hits.clone());
-        let help = "Queries that went to an upstream server";
-        page.include("coredns_cache_misses", help, self.cache_misses.clone());
-        let help = "Time until an upstream server's response";
-        page.include("coredns_proxy_request_duration_seconds", help, self.upstream_seconds.clone());
+        page.sample("coredns_build_info", &version, 1.0);
+        page.include("coredns_dns_requests_total", self.requests.clone());
+        page.include("coredns_dns_do_requests_total", self.dnssec_requests.clone());
+        page.include("coredns_dns_responses_total", self.responses.clone());
+        page.include("coredns_dns_request_duration_seconds", self.seconds.clone());
+        page.include("coredns_dns_request_size_bytes", self.request_bytes.clone());
+        page.include("coredns_dns_response_size_bytes", self.response_bytes.clone());
+        page.include("coredns_cache_hits_total", self.cache_hits.clone());
+        page.include("coredns_cache_misses_total", self.cache_misses.clone());
+        page.include("coredns_proxy_request_duration_seconds", self.upstream_seconds.clone());
         for kind in [SUCCESS, DENIAL] {
             let count = self.servers.count_cached(|response| cache_type(response) == kind);
             let labels = [("server", SERVER), ("zones", ZONE), ("type", kind)];
-            page.sample("coredns_cache_entries", "Cached responses.", &labels, count as f64);
+            page.sample("coredns_cache_entries", &labels, count as f64);
         }
     }
 }

@@ -6,10 +6,10 @@
 //! ```
 //!
 //! `zone` resolves cluster names from the cached `objects`, `reply` turns a query into a response,
-//! `server` owns the sockets, `forward` queries the node's resolvers through a `cache`, and `publish` maintains the
-//! `kube-dns` Service. Queries for cluster names are never forwarded. `custom` holds the
-//! administrator's own names and forwarders, from flags and from a `config_map`. `clients` says
-//! who may ask.
+//! `server` owns the sockets, `forward` queries the node's resolvers through a `cache`, and
+//! `publish` maintains the `kube-dns` Service and the `endpoints` of all that select CoreDNS. Queries
+//! for cluster names are never forwarded. `custom` holds the administrator's own names and
+//! forwarders, from flags and from a `config_map`. `clients` says who may ask.
 //!
 //! Each node [`run`]s a server for its own pods, beside the kubelet and not in a pod: it is there
 //! before the first pod is, and the same address leads to the next process after a restart. A server
@@ -19,6 +19,7 @@ mod cache;
 mod clients;
 mod config_map;
 mod custom;
+mod endpoints;
 mod forward;
 mod instruments;
 mod objects;
@@ -65,6 +66,8 @@ pub struct Config {
     pub service: IpAddr,
     /// The address of this node that pods reach, in the family of `service`.
     pub listen: IpAddr,
+    /// The node's packet filter lets only pods and nodes reach `listen`.
+    pub is_filtered: bool,
     /// The file that names the upstream servers, instead of `/etc/resolv.conf`.
     pub resolv_conf: Option<PathBuf>,
     /// The names and forwarders from flags, to which those of the ConfigMap are added.
@@ -111,6 +114,13 @@ pub async fn publish(
     context.lead(election, term).await
 }
 
+/// Removes the Service `kube-dns` and the slices that [`publish()`] has made, for a cluster whose
+/// built-in DNS is turned off. The objects of another DNS server stay.
+#[tasks::boxed]
+pub async fn withdraw(context: &Context) {
+    publish::withdraw(&context.api(COMPONENT)).await;
+}
+
 /// The sockets of a DNS server. A clone keeps them open for the next [`run`].
 #[derive(Clone)]
 pub struct Listener {
@@ -148,6 +158,10 @@ pub async fn run(
     let Listener { domain, sockets, .. } = listener;
     let objects = Caches::of(&context);
     let own = [config.service, config.listen];
+    let clients = match config.is_filtered {
+        true => Clients::All,
+        false => Clients::new(config.listen, config.cluster_cidr),
+    };
     let (current, mut custom) = watch::channel(Arc::default());
     let resolvers = move || upstream_servers(config.resolv_conf.as_deref(), &own);
     let responder = Arc::new(Responder {
@@ -161,7 +175,7 @@ pub async fn run(
     let serving = async {
         // Answer nothing before all is known: a client would keep a wrong NXDOMAIN.
         let _ = tokio::join!(objects.synced(), custom.changed());
-        sockets.serve(responder, Clients::new(config.listen, config.cluster_cidr)).await;
+        sockets.serve(responder, clients).await;
     };
     tokio::select! {
         () = stop.cancelled() => {}

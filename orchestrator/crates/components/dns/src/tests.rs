@@ -298,7 +298,10 @@ fn external_names_are_aliases() {
     for (question, answer) in [
         ("away.default.svc.cluster.local. A", "CNAME example.com. then example.com."),
         ("away.default.svc.cluster.local. CNAME", "CNAME example.com."),
-        ("away.default.svc.cluster.local. SRV", "NoData"),
+        ("away.default.svc.cluster.local. ANY", "CNAME example.com."),
+        ("away.default.svc.cluster.local. SRV", "CNAME example.com. then example.com."),
+        ("away.default.svc.cluster.local. TXT", "CNAME example.com. then example.com."),
+        ("alias.default.svc.cluster.local. TXT", "CNAME web.default.svc.cluster.local."),
         ("x.away.default.svc.cluster.local. A", "NoName"),
         ("alias.default.svc.cluster.local. A", "A 10.96.7.7, CNAME web.default.svc.cluster.local."),
         ("address.default.svc.cluster.local. A", "NoName"),
@@ -306,6 +309,12 @@ fn external_names_are_aliases() {
         assert_eq!(resolve(question), answer, "{question}");
     }
     assert!(resolve("loop.default.svc.cluster.local. A").starts_with("CNAME"), "and an end");
+
+    let of_target = resolve("web.default.svc.cluster.local. SRV");
+    assert_eq!(
+        resolve("alias.default.svc.cluster.local. SRV"),
+        format!("CNAME web.default.svc.cluster.local., {of_target}")
+    );
 }
 
 /// Goal: addresses have the names that lead to them, and nothing about the cluster is asked elsewhere.

@@ -181,10 +181,9 @@ impl Zone {
 
             let Ok(target) = fully_qualified(&alias) else { return Lookup::NoName };
             aliases.push(record(&name, TTL, RData::CNAME(CNAME(target.clone()))));
-            match kind {
-                RecordType::CNAME => return Lookup::Records(aliases, Vec::new()),
-                RecordType::A | RecordType::AAAA => {}
-                _ => return Lookup::NoData,
+            // A query of any other type goes on at the target (RFC 1034, 3.6.2).
+            if matches!(kind, RecordType::CNAME | RecordType::ANY) {
+                return Lookup::Records(aliases, Vec::new());
             }
 
             if !self.is_own(&target, objects, custom) {
@@ -267,7 +266,9 @@ impl Zone {
                 answers.extend(data.map(|data| record(name, TTL, data)));
             }
             (Entry::Targets(targets), RecordType::SRV) => {
-                (answers, extra) = self.srv_records(name, targets);
+                let (records, addresses) = self.srv_records(name, targets);
+                answers.extend(records);
+                extra = addresses;
             }
             (Entry::Version(version), RecordType::TXT) => {
                 let text = TXT::try_from((*version).to_owned()).expect("a short text");

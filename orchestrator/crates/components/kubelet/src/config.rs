@@ -28,8 +28,10 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The directory of the containers' logs, usually `/var/log/pods`.
     pub log_dir: PathBuf,
-    /// The parent cgroup of this kubelet's pods, shared with no other kubelet.
+    /// A cgroup that no other kubelet shares. It holds the pods, unless the node has `/kubepods`.
     pub cgroup_root: String,
+    /// Whether the node takes a kubelet's usual paths on the machine, if nobody else has them.
+    pub claims_standard_paths: bool,
     /// The path of this binary, from which shims are started.
     pub program: PathBuf,
     /// Where images are pulled from.
@@ -113,6 +115,7 @@ impl Config {
             node_name: self.node_name.clone(),
             data_dir: self.data_dir.clone(),
             token_keys: self.token_keys.clone(),
+            claims_kubelet_dir: self.claims_standard_paths,
         }
     }
 

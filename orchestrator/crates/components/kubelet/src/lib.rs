@@ -24,6 +24,7 @@
 //! The kubelet can die at any moment: pods live in the runtime, and the next kubelet adopts them.
 
 mod admission;
+mod cni;
 mod config;
 mod configs;
 #[doc(hidden)]
@@ -41,6 +42,7 @@ mod rotated;
 mod running;
 mod scrapers;
 mod server;
+mod serving_certificates;
 mod shared;
 mod shutdown;
 mod static_pods;

@@ -4,6 +4,7 @@
 //! kubelet is ready. The Lease in `kube-node-lease` is renewed every 10 s, and the node controller
 //! judges liveness by it. The Node itself is written only when something changed, and every 5 min.
 
+mod addresses;
 mod allocatable;
 mod configz;
 mod marks;
@@ -160,8 +161,6 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
         condition.is_some_and(|condition| condition.is_true()) == pressures.contains(pressure)
     };
     let ready = if not_ready(shared).is_some() { "False" } else { "True" };
-    let own = Vec::from_iter(internal_ips(shared));
-    let internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");
     let devices = shared.devices.counts();
     let mut usable = node.status.capacity.clone();
     usable.extend(devices.healthy);
@@ -169,14 +168,9 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
     node.status.allocatable == allocatable(&shared.config.node, usable)
         && devices.all.iter().all(|(name, count)| node.status.capacity.get(name) == Some(count))
         && node.condition("Ready").is_some_and(|condition| condition.status == ready)
-        && internal.take(own.len()).eq(&own)
+        && addresses::are_current(node, shared.config.node_ip)
         && Pressure::ALL.iter().all(shows)
         && super::peers::is_labelled(node, &shared.config.network)
-}
-
-/// The node's own addresses as entries of `status.addresses`, the primary one first.
-fn internal_ips(shared: &Shared) -> impl Iterator<Item = Value> {
-    shared.config.node_ip.iter().map(|address| json!({"type": "InternalIP", "address": address}))
 }
 
 /// Why the node is not ready, if so.
@@ -230,6 +224,7 @@ async fn create_or_update(shared: &Shared, marks: &[Mark]) -> Result<(), Status>
             node.set_label(name, value);
         }
         marks::apply(node, &shared.config.node, marks);
+        addresses::annotate(node, shared.config.node_ip);
         super::local_volumes::announce(node, &shared.config.data_dir);
         // The masters give the ranges; only a kubelet that was started by hand brings its own.
         if node.text("/spec/podCIDR").is_none() {
@@ -268,9 +263,7 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
             &shared.config.data_dir,
             shared.devices.counts(),
         );
-        let mut addresses = Vec::from_iter(internal_ips(shared));
-        addresses.push(json!({"type": "Hostname", "address": name}));
-        node.set("/status/addresses", addresses);
+        addresses::report(node, shared.config.node_ip);
         node.set("/status/daemonEndpoints", json!({"kubeletEndpoint": {"Port": port}}));
         node.set("/status/nodeInfo", node_info(&shared.runtime.version()));
         report_features(node, &shared.runtime.features());
@@ -295,6 +288,8 @@ fn report_features(node: &mut Object, features: &container_runtime::Features) {
     node.set("/status/runtimeHandlers", handlers.collect::<Value>());
     let has_policy = features.supplemental_groups_policy;
     node.set("/status/features", json!({"supplementalGroupsPolicy": has_policy}));
+    let resolution = object_model::image_name::resolution::NODE_FEATURE;
+    node.set("/status/declaredFeatures", json!([resolution]));
 }
 
 /// The labels that every kubelet sets.

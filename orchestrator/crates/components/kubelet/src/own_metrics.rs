@@ -102,40 +102,26 @@ impl Metrics {
     }
 
     fn report(&self, page: &mut Page) {
-        let help = "Time from the first sight of a pod until it runs";
-        page.include("kubelet_pod_start_duration_seconds", help, self.pod_start.clone());
-        let help = "Pods evicted, by signal";
-        page.include("kubelet_evictions", help, self.evictions.clone());
-        let name = "kubelet_started_user_namespaced_pods";
-        page.include(
-            name,
-            "Starts of pods with a user namespace",
-            self.user_namespaced_pods.clone(),
-        );
-        let name = "kubelet_started_user_namespaced_pods_errors";
-        page.include(name, "Failed starts of such pods", self.user_namespaced_errors.clone());
+        page.include("kubelet_pod_start_duration_seconds", self.pod_start.clone());
+        page.include("kubelet_evictions", self.evictions.clone());
+        let name = "kubelet_started_user_namespaced_pods_total";
+        page.include(name, self.user_namespaced_pods.clone());
+        let name = "kubelet_started_user_namespaced_pods_errors_total";
+        page.include(name, self.user_namespaced_errors.clone());
 
-        for (name, help, counters) in [
-            ("kubelet_runtime_operations", "Calls of the runtime", &self.runtime_operations),
-            ("kubelet_runtime_operations_errors", "Failed calls", &self.runtime_errors),
+        for (name, counters) in [
+            ("kubelet_runtime_operations_total", &self.runtime_operations),
+            ("kubelet_runtime_operations_errors_total", &self.runtime_errors),
         ] {
-            page.include(name, help, counters.clone());
+            page.include(name, counters.clone());
         }
 
-        for (name, help, histograms) in [
-            ("kubelet_pod_worker_duration_seconds", "Time to sync a pod", &self.pod_worker),
-            (
-                "kubelet_runtime_operations_duration_seconds",
-                "Time of a call of the runtime",
-                &self.runtime_durations,
-            ),
-            (
-                "kubelet_cgroup_manager_duration_seconds",
-                "Time of an operation on a pod's cgroup",
-                &self.cgroup_manager,
-            ),
+        for (name, histograms) in [
+            ("kubelet_pod_worker_duration_seconds", &self.pod_worker),
+            ("kubelet_runtime_operations_duration_seconds", &self.runtime_durations),
+            ("kubelet_cgroup_manager_duration_seconds", &self.cgroup_manager),
         ] {
-            page.include(name, help, histograms.clone());
+            page.include(name, histograms.clone());
         }
     }
 }
@@ -144,7 +130,7 @@ impl Metrics {
 pub(crate) async fn page(shared: &Shared) -> String {
     let mut page = Page::of_component();
     let node = [("node", shared.config.node_name.as_str())];
-    page.sample("kubelet_node_name", "The node's name.", &node, 1.0);
+    page.sample("kubelet_node_name", &node, 1.0);
     running(&mut page, shared);
     certificates(&mut page, shared);
     shared.metrics.report(&mut page);
@@ -171,10 +157,10 @@ fn running(page: &mut Page, shared: &Shared) {
         }
     }
 
-    page.sample("kubelet_running_pods", "Pods with a running container.", &[], pods.into());
+    page.sample("kubelet_running_pods", &[], pods.into());
     for (state, count) in [("created", created), ("running", running), ("exited", exited)] {
         let labels = [("container_state", state)];
-        page.sample("kubelet_running_containers", "Containers by state.", &labels, count.into());
+        page.sample("kubelet_running_containers", &labels, count.into());
     }
 }
 
@@ -182,7 +168,6 @@ fn running(page: &mut Page, shared: &Shared) {
 /// client certificate.
 fn certificates(page: &mut Page, shared: &Shared) {
     let CredentialStatus { client_certificate, renew_errors } = &shared.config.credentials;
-    let help = "Time until the certificate expires; infinite if there is none.";
     for (name, pem) in [
         ("kubelet_certificate_manager_client_ttl_seconds", client_certificate.as_ref()),
         (
@@ -191,7 +176,7 @@ fn certificates(page: &mut Page, shared: &Shared) {
         ),
     ] {
         let left = pem.and_then(|pem| not_after(pem)).map(|end| end - Timestamp::now().as_second());
-        page.sample(name, help, &[], left.map_or(f64::INFINITY, |seconds| seconds as f64));
+        page.sample(name, &[], left.map_or(f64::INFINITY, |seconds| seconds as f64));
     }
 
     // A node renews both certificates in one request, so both series have the same count.
@@ -199,7 +184,7 @@ fn certificates(page: &mut Page, shared: &Shared) {
         "kubelet_certificate_manager_client_expiration_renew_errors",
         "kubelet_server_expiration_renew_errors",
     ] {
-        page.sample(name, "Failed renewals.", &[], renew_errors.load(Ordering::Relaxed) as f64);
+        page.sample(name, &[], renew_errors.load(Ordering::Relaxed) as f64);
     }
 }
 
@@ -222,7 +207,7 @@ pub(crate) fn probes(shared: &Shared) -> String {
                 ("probe_type", probe_type.text()),
                 ("result", result),
             ];
-            page.sample("prober_probe_total", "Probes by their result.", &labels, count as f64);
+            page.sample("prober_probe_total", &labels, count as f64);
         }
     }
     page.into_text()

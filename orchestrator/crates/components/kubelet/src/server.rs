@@ -20,8 +20,6 @@ use http::{Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -38,11 +36,13 @@ use tokio_util::sync::CancellationToken;
 use api::limits::{KUBELET_CONNECTIONS_MAX, UNAUTHENTICATED_MAX};
 use api::{Key, x509};
 use streams::connections::{Limiter, Slot};
+use streams::http1::{self, ServeOptions};
 use streams::shares::{OWNER_HEADER, Owner, Pool};
 use streams::upgrade::{Upgrade, UpgradeSlot};
 
 use super::scrapers::Scrapers;
 use super::{Shared, kept_logs, node, own_metrics, rotated, scrapers};
+use crate::serving_certificates::ServingCertificates;
 use container_runtime::port_forward::{self, Pod};
 use container_runtime::streaming::{self, StreamOptions};
 use node_host::paths;
@@ -121,11 +121,12 @@ impl Security {
                 .build()
                 .map_err(|error| format!("the client CA: {error}"))?;
 
-        let acceptor = Acceptor::new(provider, |provider| {
-            ServerConfig::builder_with_provider(provider)
+        let acceptor = Acceptor::new(provider, |provider| -> Result<_, rustls::Error> {
+            let certificates = ServingCertificates::new(&chain, &key, &provider)?;
+            Ok(ServerConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()?
                 .with_client_cert_verifier(Arc::clone(&verifier))
-                .with_single_cert(chain.clone(), key.clone_key())
+                .with_cert_resolver(Arc::new(certificates)))
         })
         .map_err(|error| format!("the kubelet's certificate: {error}"))?;
         Ok(Self { acceptor, verifier })
@@ -268,23 +269,22 @@ impl Server {
         // A handler that upgrades the connection leaves the work on its stream here.
         let upgrade = UpgradeSlot::default();
         let for_requests = upgrade.clone();
-        let service = service_fn(move |mut request: Request<Incoming>| {
+        let handle = move |mut request: Request<Incoming>| {
             let server = Arc::clone(&self);
             let slot = Arc::clone(&slot);
             request.extensions_mut().insert(for_requests.clone());
             async move {
-                Ok::<_, std::convert::Infallible>(if admitted {
+                if admitted {
                     server.handle_apiserver(request, &slot).await
                 } else {
                     Box::pin(server.handle_scraper(request, &slot)).await
-                })
+                }
             }
-        });
+        };
 
-        let connection = hyper::server::conn::http1::Builder::new()
-            .keep_alive(admitted)
-            .serve_connection(TokioIo::new(stream), service)
-            .with_upgrades();
+        let options =
+            ServeOptions { keep_alive: admitted, head_timeout: None, ..ServeOptions::default() };
+        let connection = http1::serve(stream, options, handle);
         let limit = if admitted { Duration::MAX } else { SCRAPE_TIMEOUT };
         // A client that disconnects during a response is not the server's error.
         let _ = tokio::time::timeout(limit, connection).await;

@@ -34,6 +34,8 @@ pub(crate) struct Shared {
     pub(crate) cluster: Cluster,
     pub(crate) node: NodeState,
     pub(crate) metrics: Metrics,
+    /// The name of the cgroup below which pods start.
+    pub(crate) pods_root: String,
 
     // The libraries that work on the machine.
     pub(crate) runtime: Box<dyn Runtime>,
@@ -101,10 +103,12 @@ impl Shared {
         let node = NodeState { selinux: machine::selinux(), ..NodeState::default() };
         let copies = Arc::new(VolumeCopies::open(config.for_copies(), node.running.clone()));
 
+        let pods_root = choose_pods_root(&config);
+        let is_first = pods_root == cgroup::STANDARD_ROOT;
+
         let image_dir = config.data_dir.join("images");
         let store = tokio::task::spawn_blocking(move || ImageStore::open(image_dir));
-        let record = config.data_dir.join("kubelet/addresses.json");
-        let network = Arc::new(Network::open(config.network.clone(), &record).await?);
+        let network = Arc::new(super::cni::open_network(&config, is_first).await?);
         let store = tasks::join_blocking(store).await?;
         let own_images = Arc::new(Images::new(
             store,
@@ -131,6 +135,7 @@ impl Shared {
             cluster,
             node,
             metrics: Metrics::default(),
+            pods_root,
             runtime,
             own_images,
             network,
@@ -167,7 +172,7 @@ impl Shared {
 
     /// The path of the cgroup around all pods, under the runtime's present cgroup driver.
     pub(crate) fn pods_cgroup(&self) -> String {
-        self.runtime.cgroup_driver().path(&self.config.cgroup_root)
+        self.runtime.cgroup_driver().path(&self.pods_root)
     }
 
     pub(crate) fn runtime_is_available(&self) -> bool {
@@ -182,6 +187,20 @@ impl Shared {
         let namespace = pod.namespace.as_deref().unwrap_or_default();
         paths::log_directory(&self.config.log_dir, namespace, &pod.name, uid)
     }
+}
+
+/// The standard root cgroup if this node may have it, and else its own, where pods run as well.
+fn choose_pods_root(config: &Config) -> String {
+    if config.claims_standard_paths {
+        match cgroup::claim_standard_root(&config.data_dir, &config.cgroup_root) {
+            Ok(true) => return cgroup::STANDARD_ROOT.to_owned(),
+            Ok(false) => {}
+            Err(error) => {
+                logging::warn!(%error, "cannot take the cgroup {}", cgroup::STANDARD_ROOT)
+            }
+        }
+    }
+    config.cgroup_root.clone()
 }
 
 fn make_directories(config: &Config) -> Result<(), KubeletError> {

@@ -4,6 +4,7 @@
 //! shims by the pod directories, containers by cgroup, the pod network by the bridge. Failures are
 //! reported, and the rest is removed all the same.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use container_runtime::builtin::kill_shim;
 use container_runtime::{apparmor, cri};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use node_host::paths::uids;
-use node_host::{cgroup, shims};
+use node_host::paths::{KUBELET_DIR, pod_dir, try_uids, uids};
+use node_host::{cgroup, kubelet_dir, shims};
 use pod_devices::DEVICES_FILE;
 
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -107,7 +108,13 @@ async fn remove_node(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     let owned = config.clone();
     let uids = uids(&config.data_dir);
 
-    let released = pod_network::release(&config.data_dir.join("kubelet")).await;
+    let folder = config.data_dir.join("kubelet");
+    let mut released = pod_network::release(&folder).await;
+    let uninstalled = match keep {
+        Keep::Nothing => pod_network::uninstall(&folder),
+        Keep::History => pod_network::uninstall_if_unchained(&folder),
+    };
+    released.extend(uninstalled.err());
     let mut failures = Vec::from_iter(released.iter().map(ToString::to_string));
     failures.extend(cri::teardown(&config.data_dir).await);
 
@@ -124,24 +131,13 @@ async fn remove_node(config: &TeardownConfig, keep: Keep) -> Vec<String> {
 fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     let mut failures = Vec::new();
     let pods = config.data_dir.join("pods");
-    let uids = uids(&config.data_dir);
+    let uids = match try_uids(&config.data_dir) {
+        Ok(uids) => uids,
+        // Their volumes could not be unmounted, and would be deleted with their directories.
+        Err(error) => return vec![format!("cannot list {}: {error}", pods.display())],
+    };
 
-    // Kill the shims first, so that none starts a container meanwhile. Their mounts and network
-    // namespaces go with them.
-    for directory in uids.iter().map(|uid| pods.join(uid)) {
-        kill_shim(container_runtime::recorded_state(&directory).pid, &directory);
-    }
-    remove_cgroup(&shims::cgroup(&config.cgroup_root), &mut failures);
-    for driver in [cgroup::Driver::Cgroupfs, cgroup::Driver::Systemd] {
-        remove_cgroup(&driver.path(&config.cgroup_root), &mut failures);
-    }
-    failures.extend(apparmor::unload_default(&config.cgroup_root).err());
-    for uid in &uids {
-        for shared in cgroup::below_shared_root(uid) {
-            remove_cgroup(&shared, &mut failures);
-        }
-    }
-
+    kill_pods(config, &uids, &mut failures);
     remove_links(&config.log_dir, &uids);
     if let Err(error) =
         pod_volumes::unmount_below(&Vec::from_iter(uids.iter().map(|uid| pods.join(uid))))
@@ -164,9 +160,7 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
         remove(&config.data_dir.join(super::kept_logs::DIRECTORY), &mut failures);
     }
 
-    failures.extend(
-        pod_volumes::csi::Root::of(&config.data_dir).unmount().err().map(|error| error.to_string()),
-    );
+    remove_plugin_mounts(&config.data_dir, keep, &mut failures);
     failures.extend(pod_volumes::local_path::unmount_all(&config.data_dir));
     remove_kubelet_files(&config.data_dir, keep, &mut failures);
 
@@ -176,11 +170,52 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     failures
 }
 
+/// Kills the shims and the containers, and removes their cgroups.
+fn kill_pods(config: &TeardownConfig, uids: &[String], failures: &mut Vec<String>) {
+    let mut all: BTreeSet<String> = uids.iter().cloned().collect();
+    all.extend(shims::uids(&config.cgroup_root));
+
+    // Kill the shims first, so that none starts a container meanwhile. Their mounts and network
+    // namespaces go with them.
+    for directory in uids.iter().map(|uid| pod_dir(&config.data_dir, uid)) {
+        kill_shim(container_runtime::recorded_state(&directory).pid, &directory);
+    }
+    remove_cgroup(&shims::cgroup(&config.cgroup_root), failures);
+    for driver in cgroup::Driver::ALL {
+        remove_cgroup(&driver.path(&config.cgroup_root), failures);
+    }
+
+    // Pod by pod, because another kubelet may have its pods there too.
+    for pod in all.iter().flat_map(|uid| cgroup::below_standard_root(uid)) {
+        remove_cgroup(&pod, failures);
+    }
+    let released = cgroup::release_standard_root(&config.data_dir);
+    failures.extend(released.err().map(|error| format!("{}: {error}", cgroup::STANDARD_ROOT)));
+    failures.extend(apparmor::unload_default(&config.cgroup_root).err());
+}
+
+fn remove_plugin_mounts(data_dir: &Path, keep: Keep, failures: &mut Vec<String>) {
+    let mut real = kubelet_dir::unmount(data_dir);
+    if keep == Keep::Nothing {
+        real = real.and_then(|()| kubelet_dir::release(data_dir));
+    }
+    failures.extend(real.err().map(|error| format!("{KUBELET_DIR}: {error}")));
+
+    let own = pod_volumes::csi::Root::of(data_dir).unmount();
+    failures.extend(own.err().map(|error| error.to_string()));
+}
+
 fn remove_kubelet_files(data_dir: &Path, keep: Keep, failures: &mut Vec<String>) {
     let directory = data_dir.join("kubelet");
     match keep {
         Keep::History => remove_all_but(
-            &[pod_stats::usage::FILE, cri::PULLS_FILE, cri::LAYERS_FILE, DEVICES_FILE],
+            &[
+                pod_stats::usage::FILE,
+                cri::PULLS_FILE,
+                cri::LAYERS_FILE,
+                DEVICES_FILE,
+                pod_network::INSTALLATION_FILE,
+            ],
             &directory,
             failures,
         ),

@@ -13,11 +13,11 @@ use std::ops::Range;
 use super::ingress_ports::ServedPorts;
 use super::plan::{Frontend, Protocol, Service, ServicePort};
 use super::reservations::Port;
-use api::{IpRange, Key};
-use controller_runtime::Cache;
+use api::{IpRange, Ips, Key};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::Node;
 use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::{Cache, exposure};
 
 /// The label of a master's node.
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
@@ -218,9 +218,11 @@ pub(super) fn is_master(node: &Node) -> bool {
     node.meta.labels.contains_key(CONTROL_PLANE)
 }
 
+/// All addresses of a node, with its own on the pod network.
 pub(super) fn addresses_of(node: &Node) -> Vec<IpAddr> {
     let entries = node.status.addresses.iter();
-    entries.filter_map(|entry| entry["address"].as_str()?.parse().ok()).collect()
+    let listed = entries.filter_map(|entry| entry["address"].as_str()?.parse().ok());
+    listed.chain(exposure::relay_addresses(node).into_iter().flat_map(Ips::iter)).collect()
 }
 
 fn outside_frontends(service: &Service) -> impl Iterator<Item = Frontend> {
@@ -308,6 +310,20 @@ mod tests {
                 assert_eq!(conflicts.dependents.is_empty(), spared.is_empty());
             }
         }
+    }
+
+    #[test]
+    fn a_gateways_socket_is_spared_on_the_pod_network() {
+        let mut conflicts = conflicts();
+        let metadata = json!({"name": "master", "labels": {CONTROL_PLANE: ""}});
+        let spec = json!({"podCIDR": "10.244.3.0/24", "podCIDRs": ["10.244.3.0/24"]});
+        let master = json!({"metadata": metadata, "spec": spec});
+        conflicts.nodes.put(serde_json::from_value(master).expect("a node"));
+
+        let ports = vec![port(Protocol::Tcp, 29001)];
+        let external = vec![[10, 244, 3, 1].into()];
+        let service = Service { ports, external, ..Service::default() };
+        assert_eq!(conflicts.of("a/web", &service).len(), 1);
     }
 
     #[test]

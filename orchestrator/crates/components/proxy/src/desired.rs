@@ -14,10 +14,12 @@ use super::cluster_ports::{self, Conflicts, Owner};
 use super::health::HealthChecks;
 use super::host_ports::HostPorts;
 use super::ingress_ports::{self, SHARE_PORTS, ServedPorts};
+use super::local_pods::{LOCAL_PODS, LocalPods};
 use super::neighbours::Neighbours;
-use super::plan::{self, Changes, Endpoint, Frontend, Plan, Protocol, ServicePort};
-use super::relay::{Masters, Relays};
+use super::plan::{self, Changes, Flow, Frontend, Plan, Protocol};
+use super::relay::Relays;
 use super::reservations::{IngressPorts, Port, Reservations};
+use super::to_ingress::{Proxies, runs_on};
 use super::view::{self, Place};
 use super::{COMPONENT, Config, DirtySet, conntrack};
 use api::{HasFamily as _, IpFamily, Ips, Key, cluster_dns};
@@ -33,6 +35,7 @@ pub(super) const PORTS: &str = "ports";
 const ADDRESSES: &str = "addresses";
 /// Marks a Service that another proxy implements.
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
+const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 
 type Planned = (plan::Service, Vec<plan::Slice>);
 
@@ -45,6 +48,7 @@ pub(super) struct DesiredState {
     pub(super) own_node: Cache<Node>,
     nodes: Cache<Node>,
     pub(super) host_ports: HostPorts,
+    pub(super) local_pods: LocalPods,
     pub(super) health: HealthChecks,
     reservations: Reservations,
     conflicts: Conflicts,
@@ -73,6 +77,7 @@ impl DesiredState {
             own_node: context.caches.named(&Key::cluster(&config.node_name)),
             nodes,
             host_ports: HostPorts::default(),
+            local_pods: LocalPods::new(config.cluster_cidr),
             health: HealthChecks::new(has_ipv6),
             reservations: Reservations::new(cluster_ports, has_ipv6),
             reserved: watch::Sender::default(),
@@ -117,7 +122,7 @@ impl DesiredState {
         let nodes = self.nodes.clone();
         self.nodes.subscribe(move |change| {
             let servers = IngressServer::all(&slices, &nodes);
-            if servers.iter().any(|server| server.node == change.key.name) {
+            if change.sides().any(|node| servers.iter().any(|server| runs_on(server, node))) {
                 marks.add(PORTS.to_owned());
             }
         });
@@ -180,6 +185,11 @@ impl DesiredState {
             dirty.append(&mut self.conflicts.dependents);
         }
 
+        let mut changes = Changes::default();
+        if dirty.remove(LOCAL_PODS) {
+            changes = Arc::make_mut(&mut self.plan).set_pods(self.local_pods.addresses());
+        }
+
         let mut reserve = dirty.contains(PORTS);
         for name in &dirty {
             self.conflicts.dependents.remove(name);
@@ -192,7 +202,6 @@ impl DesiredState {
             dirty.insert(PORTS.to_owned());
         }
 
-        let mut changes = Changes::default();
         let mut present = Vec::new();
         let mut gone = Vec::new();
         let neighbours = Neighbours::of(&self.config.table);
@@ -261,32 +270,24 @@ impl DesiredState {
         let ingress = IngressPorts { taken, forwarded };
         self.reserved.send_modify(|report| self.reservations.sync(balanced, &ingress, report));
 
-        self.to_ingress = to_ingress(&servers, &self.nodes, addresses, &self.reserved.borrow());
-        self.relay(&servers);
-        self.to_ingress.0.ports.retain(|port| !self.relays.has(port.port));
-    }
-
-    /// Relays the forwarded ports in place of translating them, if all proxies ask for that.
-    fn relay(&mut self, servers: &[IngressServer]) {
-        if !servers.iter().all(|server| server.accepts_relays) {
-            self.relays.set(BTreeMap::new());
-            return;
+        let has_wireguard = self.config.has_wireguard;
+        let proxies = Proxies { servers: &servers, nodes: &self.nodes, has_wireguard };
+        let mut relayed = BTreeMap::new();
+        if proxies.need_relay() {
+            let ports = self.reservations.forwarded();
+            relayed.extend(ports.map(|(port, socket)| (port, (socket, proxies.relayed(port)))));
         }
-
-        let masters = |port: u16, is_ready: bool| {
-            let has_port = |it: &&IngressServer| it.ports.values().any(|own| *own == port);
-            let servers = servers.iter().filter(has_port).filter(|it| it.is_ready == is_ready);
-            let nodes = servers.filter_map(|server| self.nodes.get(&Key::cluster(&server.node)));
-            nodes.filter_map(|node| Some((exposure::relay_address(&node)?, port).into())).collect()
-        };
-        let ports = self.reservations.forwarded().map(|(port, socket)| {
-            (port, (socket, Masters { ready: masters(port, true), others: masters(port, false) }))
-        });
-        self.relays.set(ports.collect());
+        self.relays.set(relayed);
+        self.to_ingress = proxies.translated(addresses, &self.reserved.borrow());
+        self.to_ingress.0.ports.retain(|port| !self.relays.has(port.port));
     }
 
     /// Gives a Service's health check node port the number of ready endpoints on this node.
     fn report_health(&mut self, name: &str, slices: &[plan::Slice]) {
+        // Another proxy listens at these ports itself.
+        if !self.config.serves_services {
+            return;
+        }
         let key = view::key(name);
         let port = self.services.get(&key).map_or(0, |service| service.spec.health_check_node_port);
         let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
@@ -370,13 +371,20 @@ impl DesiredState {
         }
 
         let service = self.services.get(&view::key(name))?;
-        if service.meta.labels.contains_key(OTHER_PROXY) {
+        if !self.config.serves_services || service.meta.labels.contains_key(OTHER_PROXY) {
             return None;
         }
 
         let here = Place { node: &self.config.node_name, zone };
         let slices = self.slices.by(Index::Service, name);
-        let mut slices = Vec::from_iter(slices.iter().filter_map(|slice| view::slice(slice, here)));
+        let read = |stored: &Arc<EndpointSlice>| {
+            let slice = view::slice(stored, here)?;
+            Some(match self.config.dns_server {
+                Some(socket) if leads_to_dns_server(stored) => view::redirected(slice, socket),
+                _ => slice,
+            })
+        };
+        let mut slices: Vec<_> = slices.iter().filter_map(read).collect();
         if let Some(socket) = self.config.dns_server
             && is_built_in_dns(&service)
         {
@@ -390,12 +398,21 @@ impl DesiredState {
     /// Deletes the conntrack entries of UDP flows to removed endpoints.
     pub(super) async fn clear_stale_flows(&self) {
         let plan = Arc::clone(&self.plan);
-        let pods = self.config.cluster_cidr;
+        let Config { cluster_cidr: pods, service_cidr, serves_services, .. } = self.config;
         let cleaned = tokio::task::spawn_blocking(move || {
             let local = conntrack::local_addresses()?;
             let is_local = |address| local.contains(&address);
-            let is_pod = |address| pods.contains(address);
-            conntrack::clean(pods.families(), |flow| plan.is_stale(flow, is_local, is_pod))
+            let is_stale = |flow: &Flow| {
+                // A ClusterIP also leads to other nodes' pods outside the range.
+                let is_pod = |address| {
+                    pods.contains(address)
+                        || plan.has_pod(address)
+                        || service_cidr.contains(flow.to.address)
+                };
+                // The flows that another proxy has translated are not in the plan, and must stay.
+                plan.is_stale(flow, is_local, |address| serves_services && is_pod(address))
+            };
+            conntrack::clean(pods.families(), is_stale)
         });
         match cleaned.await.map_err(io::Error::other).flatten() {
             Ok(count) => logging::debug!(count, "ended UDP flows to endpoints that are gone"),
@@ -409,6 +426,13 @@ fn is_built_in_dns(service: &Service) -> bool {
     service.meta.name == cluster_dns::NAME
         && service.meta.namespace == cluster_dns::NAMESPACE
         && service.spec.selector.is_empty()
+}
+
+/// Whether a slice leads queries to a master's DNS server, for which this node's own can answer.
+fn leads_to_dns_server(slice: &EndpointSlice) -> bool {
+    slice.meta.namespace == cluster_dns::NAMESPACE
+        && slice.meta.labels.get(MANAGED_BY).is_some_and(|name| name == cluster_dns::MANAGER)
+        && !slice.meta.name.ends_with(cluster_dns::METRICS_SUFFIX)
 }
 
 /// The ports that a Service needs of this node.
@@ -425,50 +449,4 @@ fn balanced_ports(service: &Service) -> Vec<Port> {
 /// A node's first InternalIP of each family.
 fn internal_ips(node: Option<&Node>) -> Vec<IpAddr> {
     node.and_then(exposure::addresses_of).into_iter().flat_map(Ips::iter).collect()
-}
-
-/// Leads each reserved port to the proxies that have it. Those that are not ready are the last
-/// resort: their refusal is better than the silence of the reserving socket.
-fn to_ingress(
-    servers: &[IngressServer],
-    nodes: &Cache<Node>,
-    own_addresses: Vec<IpAddr>,
-    reserved: &ReservedPorts,
-) -> Planned {
-    let target = |&port: &u16| ServicePort {
-        name: ReservedPorts::name("TCP", port),
-        port,
-        node_port: Some(port),
-        node_addresses: IpFamily::ALL.map(IpFamily::unspecified).into(),
-        ..ServicePort::default()
-    };
-    let numbers: BTreeSet<&u16> = servers.iter().flat_map(|server| server.ports.values()).collect();
-    let ports =
-        numbers.into_iter().map(target).filter(|port| reserved.ingress.contains(&port.name));
-
-    let slices = Vec::from_iter(servers.iter().map(|server| {
-        // A proxy announces one address. In the other family it has that of its node.
-        let mut addresses = internal_ips(nodes.get(&Key::cluster(&server.node)).as_deref());
-        addresses.retain(|address| address.family() != server.address.family());
-        addresses.push(server.address);
-
-        let ready = server.is_ready;
-        let endpoint = |address| Endpoint {
-            ready,
-            terminating: !ready,
-            local: false,
-            ..Endpoint::local(address)
-        };
-        plan::Slice {
-            ports: server.ports.values().map(target).collect(),
-            endpoints: addresses.into_iter().map(endpoint).collect(),
-        }
-    }));
-
-    // As an external address without endpoints, one of a family that no proxy has refuses clients.
-    let mut external = own_addresses;
-    for endpoint in slices.iter().flat_map(|slice| &slice.endpoints) {
-        external.retain(|address| address.family() != endpoint.address.family());
-    }
-    (plan::Service { ports: ports.collect(), external, ..plan::Service::default() }, slices)
 }

@@ -8,9 +8,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{Response, header};
 use http_body_util::Full;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -19,6 +16,7 @@ use tokio::task::JoinSet;
 
 use super::reservations::listen_everywhere;
 use api::Key;
+use streams::http1::{self, ServeOptions};
 
 const CONNECTIONS_MAX: usize = 64;
 /// The timeout of a connection, and the delay between attempts to listen.
@@ -106,15 +104,14 @@ async fn serve(
         let count = *endpoints.borrow();
         let is_healthy = proxy.is_healthy(Instant::now());
         let key = key.clone();
-        let handler = service_fn(move |_| std::future::ready(respond(&key, count, is_healthy)));
-        let stream = TokioIo::new(stream);
-        let served = http1::Builder::new().keep_alive(false).serve_connection(stream, handler);
-        tokio::time::timeout(TIMEOUT, served)
+        let handle = move |_| std::future::ready(respond(&key, count, is_healthy));
+        let options = ServeOptions { keep_alive: false, ..ServeOptions::default() };
+        tokio::time::timeout(TIMEOUT, http1::serve(stream, options, handle))
     });
     match serving.await {}
 }
 
-fn respond(key: &Key, endpoints: usize, is_healthy: bool) -> http::Result<Response<Full<Bytes>>> {
+fn respond(key: &Key, endpoints: usize, is_healthy: bool) -> Response<Full<Bytes>> {
     let body = json!({
         "service": {"namespace": key.namespace, "name": key.name},
         "localEndpoints": endpoints, "serviceProxyHealthy": is_healthy,
@@ -124,6 +121,7 @@ fn respond(key: &Key, endpoints: usize, is_healthy: bool) -> http::Result<Respon
         .header(header::CONTENT_TYPE, "application/json")
         .header("x-load-balancing-endpoint-weight", endpoints)
         .body(Full::from(body.to_string()))
+        .expect("the head is valid")
 }
 
 #[cfg(test)]
@@ -150,7 +148,7 @@ mod tests {
     #[tokio::test]
     async fn a_check_passes_only_with_endpoints_and_a_healthy_proxy() {
         for (endpoints, is_healthy, status) in [(1, true, 200), (0, true, 503), (1, false, 503)] {
-            let response = respond(&Key::cluster("web"), endpoints, is_healthy).expect("valid");
+            let response = respond(&Key::cluster("web"), endpoints, is_healthy);
             assert_eq!(response.status().as_u16(), status);
 
             let body = response.into_body().collect().await.expect("in memory").to_bytes();

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::DirtySet;
 use super::desired::PORTS;
 use super::ingress_ports::ServedPorts;
+use super::local_pods::LocalPods;
 use super::plan::{Endpoint, Protocol, Service, ServicePort, Slice};
 use api::kinds::POD;
 use api::{HasFamily as _, Ips, Key, Object};
@@ -70,11 +71,13 @@ impl HostPorts {
         let _ = self.synced.subscribe().wait_for(|synced| *synced).await;
     }
 
-    /// Follows the node's pods until `stop`, and marks those whose host ports change.
+    /// Follows the node's pods until `stop`, and marks those whose host ports change. The same
+    /// watch feeds `local_pods`.
     pub(super) async fn follow(
         &self,
         context: &Context,
         node: &str,
+        local_pods: &LocalPods,
         dirty: &DirtySet,
         stop: CancellationToken,
     ) {
@@ -88,9 +91,15 @@ impl HostPorts {
                             uid: pod.uid().to_owned(),
                             planned,
                         };
-                        self.set(&pod.key(), ports(&pod).map(with_pod), dirty);
+                        let networked = with_addresses(&pod);
+                        local_pods.set(&pod.key(), networked.as_ref().map(|(_, ips)| *ips), dirty);
+                        let planned = networked.and_then(|(pod, ips)| ports(&pod, ips));
+                        self.set(&pod.key(), planned.map(with_pod), dirty);
                     }
-                    node_pods::Change::Gone(key) => self.set(&key, None, dirty),
+                    node_pods::Change::Gone(key) => {
+                        local_pods.set(&key, None, dirty);
+                        self.set(&key, None, dirty);
+                    }
                     node_pods::Change::Synced => {
                         self.synced.send_replace(true);
                     }
@@ -114,8 +123,8 @@ impl HostPorts {
     }
 }
 
-/// The host ports of a pod that runs in a network of its own.
-fn ports(object: &Object) -> Option<(Service, Slice)> {
+/// A pod that runs in a network of its own, and its addresses there.
+fn with_addresses(object: &Object) -> Option<(Pod, Ips)> {
     if object.get("/spec/hostNetwork").is_some_and(|host| host == true) {
         return None;
     }
@@ -124,7 +133,11 @@ fn ports(object: &Object) -> Option<(Service, Slice)> {
         return None;
     }
     let addresses = Ips::first_of_each(pod.addresses.iter().filter_map(|text| text.parse().ok()))?;
+    Some((pod, addresses))
+}
 
+/// A pod's host ports, if it has any.
+fn ports(pod: &Pod, addresses: Ips) -> Option<(Service, Slice)> {
     let mut service = Service::default();
     let mut slice = Slice::default();
     for (nth, port) in pod.spec.host_ports.iter().enumerate() {
@@ -174,7 +187,7 @@ mod tests {
                 {"containerPort": 9090, "protocol": "TCP"},
             ]}]});
             spec["hostNetwork"] = extra;
-            ports(&pod(spec, status))
+            with_addresses(&pod(spec, status)).and_then(|(pod, addresses)| ports(&pod, addresses))
         };
         let addresses = json!([{"ip": "10.244.0.5"}, {"ip": "fd00::5"}]);
         let running = json!({"phase": "Running", "podIP": "10.244.0.5", "podIPs": addresses});

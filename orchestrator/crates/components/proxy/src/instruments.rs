@@ -83,19 +83,13 @@ fn new_trigger(change: &Change<'_, EndpointSlice>) -> Option<Timestamp> {
 
 impl Collect for Instruments {
     fn collect(&self, page: &mut Page) {
-        page.include(
-            "kubeproxy_sync_proxy_rules_duration_seconds",
-            "Time to plan changes of Services and to write them to the kernel",
-            self.sync_seconds.clone(),
-        );
+        page.include("kubeproxy_sync_proxy_rules_duration_seconds", self.sync_seconds.clone());
         page.include(
             "kubeproxy_network_programming_duration_seconds",
-            "Time from the change of a pod or Service until the kernel has it",
             self.programming_seconds.clone(),
         );
         page.include(
-            "kubeproxy_sync_proxy_rules_nftables_sync_failures",
-            "Writes that the kernel refused",
+            "kubeproxy_sync_proxy_rules_nftables_sync_failures_total",
             self.failures.clone(),
         );
     }

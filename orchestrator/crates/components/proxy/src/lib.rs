@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! Services, slices ── view ──▶ plan ──▶ changes ── ruleset ──▶ nf_tables
-//!  this node's pods ── host_ports ─┘  └▶ flows ── conntrack
+//!  this node's pods ── host_ports ─┤  └▶ flows ── conntrack
+//!                   └─ local_pods ─┘
 //! ```
 //!
 //! `targets` picks endpoints, `plan` computes the map elements that the Services need, and
@@ -10,9 +11,13 @@
 //! `service_cidrs` follows the Service ranges, and `routes` routes them to the rules. `conntrack`
 //! clears stale UDP flows, `neighbours` finds the node ports of other clusters on this machine,
 //! `health` serves health check node ports, `reservations` holds the ports of load balancers,
-//! `cluster_ports` keeps Services and pods off the cluster's own, and `policy` enforces
-//! NetworkPolicies. This file is the sync loop: a change of a Service or slice marks the Service
-//! dirty, and all dirty Services are planned (`desired`) and written together.
+//! `cluster_ports` keeps Services and pods off the cluster's own, `to_ingress` leads to the ingress
+//! proxies, and `policy` enforces NetworkPolicies. This file is the sync loop: a change of a Service
+//! or slice marks the Service dirty, and all dirty Services are planned (`desired`) and written
+//! together.
+//!
+//! Beside another proxy the table stays, without Services: it also does what Kubernetes leaves to
+//! the network plugin, which is masquerading and host ports, and leads to the ingress proxies.
 //!
 //! At start, once its caches are synced, the proxy replaces the whole table in one transaction, so
 //! the table of an earlier process keeps working until then. For the same reason a stopping proxy
@@ -28,6 +33,7 @@ mod health;
 mod host_ports;
 mod ingress_ports;
 mod instruments;
+mod local_pods;
 mod neighbours;
 mod plan;
 mod policy;
@@ -38,6 +44,7 @@ mod rules;
 mod ruleset;
 mod service_cidrs;
 mod targets;
+mod to_ingress;
 mod view;
 
 use std::collections::BTreeSet;
@@ -99,8 +106,16 @@ pub struct Config {
     pub is_master: bool,
     /// The name that this node's WireGuard link has, if there is one.
     pub wireguard_link: Option<String>,
+    /// The pod network is encrypted, so the ports of Ingresses are forwarded over it.
+    pub has_wireguard: bool,
     /// The ports that no Service gets, besides that of the API server.
     pub cluster_ports: ClusterPorts,
+    /// A CNI plugin gives pods their addresses, maybe outside `cluster_cidr`.
+    pub has_plugin: bool,
+    /// False if another program, such as kube-proxy, serves the Services.
+    pub serves_services: bool,
+    /// False if another program enforces NetworkPolicies, or none is to.
+    pub enforces_policies: bool,
 }
 
 /// Why the proxy cannot run.
@@ -156,6 +171,8 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
     let mut kernel = Kernel::open(&config.table, ranges).map_err(Error::Open)?;
     // At the node's address, the DNS server would resolve for the whole network.
     kernel.writer.private = config.dns_server.filter(|at| !ranges.cluster.contains(at.ip()));
+    kernel.writer.has_plugin = config.has_plugin;
+    kernel.writer.has_other_proxy = !config.serves_services;
     let mut monitor =
         TableMonitor::open(&config.table).map_err(|error| Error::Open(error.into()))?;
 
@@ -173,7 +190,8 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
     instruments.follow(&context.caches.get());
 
     let host_ports = desired.host_ports.clone();
-    let pods = host_ports.follow(&context, &node, &dirty, stop.clone());
+    let local_pods = desired.local_pods.clone();
+    let pods = host_ports.follow(&context, &node, &local_pods, &dirty, stop.clone());
     let services = async {
         let synced = async { tokio::join!(desired.follow(&dirty), desired.host_ports.synced()) };
         tokio::select! {

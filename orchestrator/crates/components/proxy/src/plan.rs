@@ -200,6 +200,8 @@ pub(super) enum Element {
     Hairpin(IpAddr),
     /// An endpoint on another machine. Its replies return here only if the client is masqueraded.
     Remote(IpAddr),
+    /// A pod of this node whose address is outside the cluster's pod range.
+    Pod(IpAddr),
 }
 
 impl Element {
@@ -213,7 +215,7 @@ impl Element {
             | Self::Closed(frontend)
             | Self::Dropped(frontend)
             | Self::Restricted(frontend) => frontend.family(),
-            Self::Hairpin(address) | Self::Remote(address) => address.family(),
+            Self::Hairpin(address) | Self::Remote(address) | Self::Pod(address) => address.family(),
         }
     }
 }
@@ -262,6 +264,8 @@ pub(super) struct Plan {
     shared: BTreeMap<Element, usize>,
     /// The valid backends for existing flows to each UDP frontend: all serving endpoints.
     flows: BTreeMap<Frontend, BTreeSet<Backend>>,
+    /// The addresses of this node's pods outside the cluster's pod range.
+    pods: BTreeSet<IpAddr>,
 }
 
 /// The backends and options programmed for a frontend.
@@ -355,6 +359,19 @@ impl Plan {
         changes
     }
 
+    /// Sets the addresses of this node's pods outside the cluster's pod range.
+    pub(super) fn set_pods(&mut self, pods: BTreeSet<IpAddr>) -> Changes {
+        let remove = self.pods.difference(&pods).copied().map(Element::Pod).collect();
+        let add = pods.difference(&self.pods).copied().map(Element::Pod).collect();
+        self.pods = pods;
+        Changes { remove, add, ..Changes::default() }
+    }
+
+    /// Whether [`Self::set_pods`] has named this address.
+    pub(super) fn has_pod(&self, address: IpAddr) -> bool {
+        self.pods.contains(&address)
+    }
+
     /// All elements, for a full sync.
     pub(super) fn everything(&self) -> Vec<Element> {
         let mut all = Vec::new();
@@ -362,6 +379,7 @@ impl Plan {
             all.extend(elements(*frontend, state));
         }
         all.extend(self.shared.keys());
+        all.extend(self.pods.iter().copied().map(Element::Pod));
         all
     }
 

@@ -26,9 +26,16 @@ const KEEP_ALIVE_S: u32 = 60;
 /// Where a port leads.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Masters {
-    pub(super) ready: Vec<SocketAddr>,
+    pub(super) ready: Vec<Master>,
     /// The last resort.
-    pub(super) others: Vec<SocketAddr>,
+    pub(super) others: Vec<Master>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Master {
+    pub(super) address: SocketAddr,
+    /// Whether it has asked for the client's address.
+    pub(super) reads_header: bool,
 }
 
 #[derive(Default)]
@@ -91,18 +98,17 @@ async fn serve(listener: TcpListener, masters: watch::Receiver<Masters>) -> Infa
 }
 
 /// Relays to the first master that accepts, until that one closes.
-async fn relay(
-    mut client: TcpStream,
-    from: SocketAddr,
-    masters: Vec<SocketAddr>,
-) -> io::Result<()> {
+async fn relay(mut client: TcpStream, from: SocketAddr, masters: Vec<Master>) -> io::Result<()> {
     let header = header(from, client.local_addr()?);
-    for address in masters {
+    for Master { address, reads_header } in masters {
         let Ok(Ok(mut master)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await else {
             continue;
         };
         configure(&master)?;
-        master.write_all(header.as_bytes()).await?;
+        if reads_header {
+            master.write_all(header.as_bytes()).await?;
+        }
+
         let (mut from_client, mut to_client) = client.split();
         let (mut from_master, mut to_master) = master.split();
         // The master may have answered and closed before the client's last bytes.

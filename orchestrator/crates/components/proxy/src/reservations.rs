@@ -148,7 +148,8 @@ impl Reservations {
         if socket.protocol == Protocol::Tcp && self.taken.contains(&socket.port) {
             return Err(format!(
                 "Address already in use by the ingress controller; to give the port to another \
-                 controller, annotate its IngressClass with {SHARE_PORTS}=NAMESPACE"
+                 controller, start a master with --disable ingress, or annotate its IngressClass \
+                 with {SHARE_PORTS}=NAMESPACE"
             ));
         }
         // Some of these are opened only when a second machine joins.

@@ -12,6 +12,7 @@
 //!   set closed { type ipv4_addr . inet_proto . inet_service }
 //!   set hairpin { type ipv4_addr . ipv4_addr }
 //!   set remote { type ipv4_addr }
+//!   set pods { type ipv4_addr }
 //!   set restricted { type ipv4_addr . inet_proto . inet_service }
 //!   set admitted { type ipv4_addr . inet_proto . inet_service . ipv4_addr . ipv4_addr }
 //!   chain sources { for each prefix length: frontend . source range @admitted return; else drop }
@@ -39,6 +40,7 @@
 //!     ip saddr 10.244.0.0/16 tcp flags syn tcp option maxseg size set rt mtu
 //!     the same for ip daddr }
 //!   chain unserved { for the Service range, and those that ServiceCIDRs add:
+//!     ip daddr 10.96.0.0/12 fib daddr type local return
 //!     ip daddr 10.96.0.0/12 meta l4proto tcp reject with tcp reset
 //!     ip daddr 10.96.0.0/12 reject }
 //!   chain forward { type filter hook forward priority filter
@@ -73,13 +75,17 @@
 //! not answer. The bridge lets them pass (`route_localnet`), and the chain `loopback` keeps other
 //! hosts away from local listeners.
 //!
+//! With a CNI plugin, `pods` holds this node's pods outside the pod range, and they count as within
+//! it. The exception is their traffic to the outside, which the plugin masquerades, as under
+//! kube-proxy: only the plugin knows where its pool ends.
+//!
 //! The chain `clamp` keeps TCP working over a route that carries less than the pod's own link, as a
 //! VPN does that came up after the pod, also where ICMP is dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use linux::nftables::Address::{Destination, Source};
+use linux::nftables::Address::{self, Destination, Source};
 use linux::nftables::ChainType::{Filter, Nat};
 use linux::nftables::Operator::{Is, IsNot};
 use linux::nftables::{
@@ -100,6 +106,7 @@ use super::service_cidrs::AddedRanges;
 /// A few unused dispatch chains are kept, so that a pod that comes and goes changes elements only.
 pub(super) const UNUSED_CHAINS_MAX: usize = 8;
 
+const CHAIN_PRIVATE: &str = "private";
 const CHAIN_SOURCES: &str = "sources";
 const CHAIN_UNSERVED: &str = "unserved";
 const MAP_CLIENTS: &str = "clients";
@@ -108,6 +115,7 @@ const SET_RESTRICTED: &str = "restricted";
 const SET_ADMITTED: &str = "admitted";
 const SET_HAIRPIN: &str = "hairpin";
 const SET_REMOTE: &str = "remote";
+const SET_PODS: &str = "pods";
 
 /// The sets that lead a frontend to its endpoints.
 struct Dispatch {
@@ -152,6 +160,10 @@ pub(super) struct Writer {
     added: AddedRanges,
     /// A socket of this node that only pods and nodes may reach.
     pub(super) private: Option<SocketAddr>,
+    /// Pods may have addresses outside the pod range.
+    pub(super) has_plugin: bool,
+    /// Another proxy serves the Service ranges, so no packet to them is rejected.
+    pub(super) has_other_proxy: bool,
     chains: Chains,
 }
 
@@ -198,6 +210,8 @@ impl Writer {
             ranges,
             added: AddedRanges::new(),
             private: None,
+            has_plugin: false,
+            has_other_proxy: false,
             chains: Chains::default(),
         }
     }
@@ -208,9 +222,12 @@ impl Writer {
         batch.reset_table();
         declare_shared_chains(&mut batch);
         self.reject_unserved(&mut batch);
+        for range in self.ranges.cluster.iter() {
+            declare_sets(&mut batch, range.family());
+        }
         self.guard_private_socket(&mut batch);
-        for pods in self.ranges.cluster.iter() {
-            declare_family(&mut batch, pods);
+        for range in self.ranges.cluster.iter() {
+            declare_family(&mut batch, Pods { range, has_set: self.has_plugin });
         }
 
         self.chains = Chains::default();
@@ -248,22 +265,71 @@ impl Writer {
     }
 
     fn reject_unserved(&self, batch: &mut Batch<'_>) {
+        if self.has_other_proxy {
+            return;
+        }
         for range in self.ranges.service.iter().chain(self.added.iter().copied()) {
-            reject(batch, CHAIN_UNSERVED, rule().range(Destination, Is, range));
+            let packets = rule().range(Destination, Is, range);
+            // node-local-dns gives the node the address of `kube-dns`, and keeps it from translation.
+            let to_node = packets.clone().local_destination();
+            batch.add_rule(CHAIN_UNSERVED, to_node.verdict(Verdict::Return));
+            reject(batch, CHAIN_UNSERVED, packets);
         }
     }
 
     fn guard_private_socket(&self, batch: &mut Batch<'_>) {
         let Some(socket) = self.private else { return };
-        let mut from_no_pod = rule().address(Destination, socket.ip());
-        if let Some(pods) = self.ranges.cluster.get(socket.ip().family()) {
-            from_no_pod = from_no_pod.range(Source, IsNot, pods);
+        let mut allowed = vec![rule().loopback(Side::In, Is), rule().marked(FROM_NODE_MARK)];
+        if let Some(range) = self.ranges.cluster.get(socket.ip().family()) {
+            allowed.extend(Pods { range, has_set: self.has_plugin }.at(Source));
         }
 
+        // A pod asks before its address is reported, and a lost query costs it five seconds. So the
+        // links that plugins make are trusted, unless the node's own address is on one. A bridge may
+        // also lead to a second network of the host, so its clients must come through the Service.
+        let by_link = |kind| rule().input_link_kind(kind).destination_off_input_link();
+        allowed.extend([by_link("veth"), by_link("netkit"), by_link("bridge").translated(Is)]);
+
+        batch.add_chain(CHAIN_PRIVATE);
+        for clients in allowed {
+            batch.add_rule(CHAIN_PRIVATE, clients.verdict(Verdict::Return));
+        }
+        batch.add_rule(CHAIN_PRIVATE, rule().verdict(Verdict::Drop));
+
         for protocol in [TCP, UDP] {
-            let packets = || from_no_pod.clone().destination_port(protocol, socket.port());
-            batch.add_rule("input", packets().marked(FROM_NODE_MARK).verdict(Verdict::Accept));
-            batch.add_rule("input", packets().loopback(Side::In, IsNot).verdict(Verdict::Drop));
+            let packets =
+                rule().address(Destination, socket.ip()).destination_port(protocol, socket.port());
+            batch.add_rule("input", packets.verdict(Verdict::Jump(CHAIN_PRIVATE.into())));
+        }
+    }
+}
+
+/// How the rules of one family recognise pods.
+#[derive(Clone, Copy)]
+struct Pods {
+    range: IpRange,
+    /// Whether they also look into the set `pods`.
+    has_set: bool,
+}
+
+impl Pods {
+    /// The matches of which one holds if a pod is at this end of a packet.
+    fn at(self, end: Address) -> Vec<Rule> {
+        let mut matches = vec![rule().range(end, Is, self.range)];
+        if self.has_set {
+            matches.push(addresses_in(self.range.family(), &[end], SET_PODS));
+        }
+        matches
+    }
+
+    /// Matches if no pod is at this end of a packet.
+    fn not_at(self, end: Address) -> Rule {
+        let family = self.range.family();
+        let outside = rule().range(end, IsNot, self.range);
+        if self.has_set {
+            outside.not_in_set(family, end, &name_for(family, SET_PODS))
+        } else {
+            outside
         }
     }
 }
@@ -285,18 +351,17 @@ fn declare_shared_chains(batch: &mut Batch<'_>) {
     }
 }
 
-/// Adds the sets and the fixed rules for the family of this pod range.
-fn declare_family(batch: &mut Batch<'_>, pods: IpRange) {
-    let family = pods.family();
-    declare_sets(batch, family);
+/// Adds the fixed rules for the family of these pods.
+fn declare_family(batch: &mut Batch<'_>, pods: Pods) {
+    let family = pods.range.family();
     declare_sources(batch, family);
     declare_loopback(batch, family);
-    declare_dispatch(batch, family, "prerouting", rule().range(Source, Is, pods));
-    declare_dispatch(batch, family, "output", rule());
+    declare_dispatch(batch, family, "prerouting", &pods.at(Source));
+    declare_dispatch(batch, family, "output", &[rule()]);
     declare_masquerade(batch, pods);
 
-    for pod in [Source, Destination] {
-        batch.add_rule("clamp", rule().range(pod, Is, pods).clamp_segment_size());
+    for packets in [Source, Destination].into_iter().flat_map(|end| pods.at(end)) {
+        batch.add_rule("clamp", packets.clamp_segment_size());
     }
     for name in ["forward", "local", "input"] {
         reject(batch, name, rule().new_connection().and(&frontend_in(family, SET_CLOSED)));
@@ -329,7 +394,7 @@ fn declare_loopback(batch: &mut Batch<'_>, family: IpFamily) {
 }
 
 /// The lookups of a frontend: by its address before the node ports, and internal ones first.
-fn declare_dispatch(batch: &mut Batch<'_>, family: IpFamily, chain: &str, from_inside: Rule) {
+fn declare_dispatch(batch: &mut Batch<'_>, family: IpFamily, chain: &str, from_inside: &[Rule]) {
     let check_source = Verdict::Jump(name_for(family, CHAIN_SOURCES));
     batch.add_rule(chain, frontend_in(family, SET_RESTRICTED).verdict(check_source));
 
@@ -337,23 +402,28 @@ fn declare_dispatch(batch: &mut Batch<'_>, family: IpFamily, chain: &str, from_i
     let external = Dispatch::of(false);
 
     let by_address = |map| load_frontend(family, KEY).verdict_map(&name_for(family, map), KEY);
-    batch.add_rule(chain, from_inside.clone().and(&by_address(internal.services)));
+    for clients in from_inside {
+        batch.add_rule(chain, clients.clone().and(&by_address(internal.services)));
+    }
     batch.add_rule(chain, by_address(external.services));
 
     let local_port = rule().family(family).local_destination().load_protocol_and_port(KEY);
     let by_port = |map| local_port.clone().verdict_map(&name_for(family, map), KEY);
-    batch.add_rule(chain, from_inside.and(&by_port(internal.ports)));
+    for clients in from_inside {
+        batch.add_rule(chain, clients.clone().and(&by_port(internal.ports)));
+    }
     batch.add_rule(chain, by_port(external.ports));
 }
 
-fn declare_masquerade(batch: &mut Batch<'_>, pods: IpRange) {
-    let to_itself = addresses_in(pods.family(), &[Source, Destination], SET_HAIRPIN);
+fn declare_masquerade(batch: &mut Batch<'_>, pods: Pods) {
+    let family = pods.range.family();
+    let to_itself = addresses_in(family, &[Source, Destination], SET_HAIRPIN);
     batch.add_rule("hairpins", to_itself.masquerade());
 
-    let to_remote = addresses_in(pods.family(), &[Destination], SET_REMOTE);
+    let to_remote = addresses_in(family, &[Destination], SET_REMOTE);
     for packets in [
-        rule().range(Source, Is, pods).range(Destination, IsNot, pods),
-        rule().translated(Is).range(Source, IsNot, pods).and(&to_remote),
+        rule().range(Source, Is, pods.range).and(&pods.not_at(Destination)),
+        rule().translated(Is).and(&pods.not_at(Source)).and(&to_remote),
     ] {
         batch.add_rule("postrouting", packets.loopback(Side::Out, IsNot).masquerade());
     }
@@ -450,6 +520,7 @@ fn declare_sets(batch: &mut Batch<'_>, family: IpFamily) {
     }
 
     add(SET_REMOTE, &[address], SetKind::Plain);
+    add(SET_PODS, &[address], SetKind::Plain);
     add(SET_HAIRPIN, &[address, address], SetKind::Plain);
     add(SET_CLOSED, frontend, SetKind::Plain);
     add(SET_RESTRICTED, frontend, SetKind::Plain);
@@ -525,6 +596,7 @@ fn set_of(element: &Element) -> &'static str {
         Element::Endpoint { frontend, .. } => Dispatch::of(frontend.internal).endpoints,
         Element::Sticky { frontend, .. } => Dispatch::of(frontend.internal).sticky,
         Element::Remote(_) => SET_REMOTE,
+        Element::Pod(_) => SET_PODS,
         Element::Closed(_) => SET_CLOSED,
         Element::Restricted(_) => SET_RESTRICTED,
         Element::Admitted { .. } => SET_ADMITTED,
@@ -549,7 +621,7 @@ fn encode(element: &Element) -> nftables::Element {
             (key(frontend, &ends.concat()), None)
         }
         Element::Closed(frontend) | Element::Restricted(frontend) => (key(frontend, &[]), None),
-        Element::Remote(address) => (octets(address), None),
+        Element::Remote(address) | Element::Pod(address) => (octets(address), None),
         Element::Hairpin(address) => (octets(address).repeat(2), None),
     };
     nftables::Element { key, data }

@@ -101,6 +101,12 @@ pub(super) fn dns_server(socket: SocketAddr) -> Slice {
     }
 }
 
+/// The slice with a socket of this node as the only endpoint of all its ports.
+pub(super) fn redirected(mut slice: Slice, socket: SocketAddr) -> Slice {
+    slice.ports.iter_mut().for_each(|port| port.port = socket.port());
+    Slice { endpoints: vec![Endpoint::local(socket.ip())], ..slice }
+}
+
 /// `None` for slices of host names, and for headless ones.
 pub(super) fn slice(stored: &EndpointSlice, here: Place<'_>) -> Option<Slice> {
     let family = IpFamily::from_name(&stored.address_type)?;

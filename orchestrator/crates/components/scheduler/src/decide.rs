@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::attach_limits;
 use super::filter::CycleState;
 use super::pending::ClusterEvent;
 use super::search::Search;
 use super::snapshot::Snapshot;
+use super::{attach_limits, capacity, volume_zone};
 use controller_runtime::view::Pod;
 
 /// Why a node cannot run a pod.
@@ -26,7 +26,8 @@ pub enum Reason {
     Ports,
     /// The node has reached its pod limit.
     TooManyPods,
-    /// The node has too little of this resource.
+    /// The node has too little of this resource. Three names stand for limits of volumes:
+    /// `attachable-volumes`, `storage-capacity` and `volume-zone`.
     Insufficient(String),
     /// Another pod uses one of the pod's `ReadWriteOncePod` claims.
     ClaimInUse,
@@ -66,6 +67,12 @@ impl fmt::Display for Reason {
             Self::TooManyPods => formatter.write_str("Too many pods"),
             Self::Insufficient(resource) if resource == attach_limits::RESOURCE => {
                 formatter.write_str("node(s) exceed max volume count")
+            }
+            Self::Insufficient(resource) if resource == capacity::RESOURCE => {
+                formatter.write_str("node(s) did not have enough free storage")
+            }
+            Self::Insufficient(resource) if resource == volume_zone::RESOURCE => {
+                formatter.write_str("node(s) had no available volume zone")
             }
             Self::Insufficient(resource) => write!(formatter, "Insufficient {resource}"),
             Self::ClaimInUse => formatter.write_str(
@@ -169,6 +176,11 @@ impl Reason {
             | Self::SpreadLabel => false,
             Self::Insufficient(resource) if resource == attach_limits::RESOURCE => {
                 matches!(event, ClusterEvent::Room | ClusterEvent::Storage)
+            }
+            Self::Insufficient(resource)
+                if resource == capacity::RESOURCE || resource == volume_zone::RESOURCE =>
+            {
+                event == ClusterEvent::Storage
             }
             Self::Ports | Self::TooManyPods | Self::Insufficient(_) | Self::ClaimInUse => {
                 event == ClusterEvent::Room

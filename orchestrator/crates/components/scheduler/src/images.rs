@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::fingerprint::{Fingerprint, FingerprintMap, fingerprint};
 use controller_runtime::view::{Node, Pod};
+use object_model::image_name::resolution;
 
 /// Fewer bytes than this score nothing.
 const BYTES_MIN: i64 = 23 << 20;
@@ -40,11 +41,11 @@ impl Images {
     pub(super) fn scorer(&self, pod: &Pod, nodes: usize) -> impl Fn(usize) -> i64 {
         let nodes = i64::try_from(nodes).unwrap_or(i64::MAX).max(1);
         let most = pod.spec.images.iter().map(|_| BYTES_MAX).sum::<i64>().max(BYTES_MAX);
-        let known = pod
-            .spec
-            .images
-            .iter()
-            .filter_map(|name| self.spread.get_key_value(&fingerprint(full_name(name))));
+        // A node lists a pushed image by its full name.
+        let pushed = resolution::entries(pod.meta.annotation(resolution::ANNOTATION));
+        let names = pod.spec.images.iter().map(String::as_str).chain(pushed.map(|(_, full)| full));
+        let known =
+            names.filter_map(|name| self.spread.get_key_value(&fingerprint(full_name(name))));
         let known: Vec<_> = known.collect();
         move |slot| {
             let bytes = known.iter().filter_map(|(name, spread)| {

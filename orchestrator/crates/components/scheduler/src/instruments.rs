@@ -62,22 +62,12 @@ impl Instruments {
 
 impl Collect for Instruments {
     fn collect(&self, page: &mut Page) {
-        let help = "Attempts to schedule a pod";
-        page.include("scheduler_schedule_attempts", help, self.attempts.clone());
-        page.include(
-            "scheduler_scheduling_attempt_duration_seconds",
-            "Time of an attempt, with its bind",
-            self.attempt_seconds.clone(),
-        );
+        page.include("scheduler_schedule_attempts_total", self.attempts.clone());
+        page.include("scheduler_scheduling_attempt_duration_seconds", self.attempt_seconds.clone());
         page.include(
             "scheduler_scheduling_algorithm_duration_seconds",
-            "Time of the search for a node",
             self.algorithm_seconds.clone(),
         );
-        page.include(
-            "scheduler_pod_scheduling_sli_duration_seconds",
-            "Time from a pod's arrival without gates until it is bound",
-            self.pod_seconds.clone(),
-        );
+        page.include("scheduler_pod_scheduling_sli_duration_seconds", self.pod_seconds.clone());
     }
 }

@@ -34,6 +34,9 @@ mod spread;
 mod images;
 mod volumes;
 mod volume_index;
+mod volume_zone;
+mod capacity;
+mod refusals;
 mod attach_limits;
 mod preemption;
 mod nominations;
@@ -154,6 +157,10 @@ impl Scheduler {
         scheduler.follow(|state, change, now| {
             state.storage_changed(|all| &mut all.storage.csi_nodes, change, now)
         });
+        scheduler.follow(|state, change, now| {
+            state.storage_changed(|all| &mut all.storage.drivers, change, now)
+        });
+        scheduler.follow(State::capacity_changed);
         scheduler.follow(State::attachment_changed);
         scheduler
     }

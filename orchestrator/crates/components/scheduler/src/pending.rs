@@ -40,7 +40,7 @@ pub enum ClusterEvent {
     Room,
     /// A pod was placed, or labels changed.
     Pods,
-    /// A volume without a claim, a class, or the attachments that a node allows changed.
+    /// A volume without a claim, a class, a driver, its free space or its attachments changed.
     Storage,
 }
 

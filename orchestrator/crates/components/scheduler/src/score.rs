@@ -9,12 +9,15 @@
 //! | spread | 2 | its soft spread constraints; without any, few pods of its owner on the node and in its zone |
 //! | pod affinity | 2 | preferred terms of the pod and of those around it |
 //! | image locality | 1 | nodes that have its images |
+//! | storage capacity | 1 | more free space for the volumes that are to be provisioned |
 //!
-//! Equal totals go to the node with fewer pods, then to the first by name.
+//! Equal totals go to the node with fewer pods, then to the first by name. A node that a
+//! provisioner has [refused](super::refusals) comes after the others, whatever its total.
 
 use super::filter::CycleState;
 use super::snapshot::{Requests, Snapshot, non_zero_requests};
 use super::spread::spread_counts;
+use super::volumes::Demand;
 use controller_runtime::view::{Effect, Pod, Taint};
 
 const WEIGHT_TAINTS: i64 = 3;
@@ -63,10 +66,14 @@ pub(super) fn select_host(cycle: &CycleState<'_>, feasible: &[usize]) -> Option<
             + WEIGHT_SPREAD * spread[nth].map_or(0, |own| spread_top - normalize(own, spread_max))
             + WEIGHT_AFFINITY * normalize(pod_affinity[nth] - pod_affinity_min, pod_affinity_range)
             + image_locality(slot)
+            + storage_capacity(cycle, slot)
     };
 
-    let rank =
-        |nth, slot: usize| (-total(nth, slot), snapshot.pods.used[slot], &snapshot.names[slot]);
+    let rank = |nth, slot: usize| {
+        let name = &snapshot.names[slot];
+        let place = cycle.claims.place_after_refusals(name);
+        (place, -total(nth, slot), snapshot.pods.used[slot], name)
+    };
     slots().enumerate().min_by_key(|&(nth, slot)| rank(nth, slot)).map(|(_, slot)| slot)
 }
 
@@ -87,6 +94,23 @@ fn node_affinity_score(snapshot: &Snapshot, slot: usize, pod: &Pod) -> i64 {
     let name = &snapshot.names[slot];
     let labels = &snapshot.traits[slot].labels;
     terms.filter(|term| term.preference.holds(name, labels)).map(|term| term.weight).sum()
+}
+
+/// The `VolumeBinding` score: the mean percentage of each class's space that would stay free.
+fn storage_capacity(cycle: &CycleState<'_>, slot: usize) -> i64 {
+    if !cycle.claims.needs_capacity() {
+        return 0;
+    }
+
+    let snapshot = cycle.snapshot;
+    let demands = cycle.claims.demands(&snapshot.names[slot], &snapshot.traits[slot].labels);
+    let percent_free = |demand: &Demand| {
+        // A percentage of petabytes does not fit into 64 bits.
+        let used = i128::from(demand.requested) * i128::from(FULL) / i128::from(demand.free.max(1));
+        FULL - i64::try_from(used).unwrap_or(FULL).min(FULL)
+    };
+    let classes = i64::try_from(demands.len()).unwrap_or(i64::MAX);
+    demands.values().map(percent_free).sum::<i64>() / classes.max(1)
 }
 
 /// The `LeastAllocated` score: the mean percentage of CPU and memory that would stay free.

@@ -33,7 +33,8 @@ impl Search {
         Self { enough, start: 0, rejections: ResultsByShape::default() }
     }
 
-    /// The slot of the pod's node. The `nominated` node goes first: room was made there.
+    /// The slot of the pod's node. The `nominated` node goes first, since room was made there,
+    /// unless a provisioner has refused it.
     pub(super) fn find_node(
         &mut self,
         cycle: &CycleState<'_>,
@@ -42,6 +43,7 @@ impl Search {
         let snapshot = cycle.snapshot;
         let no_victims = Evicted::default();
         if let Some(slot) = snapshot.node(nominated)
+            && cycle.claims.place_after_refusals(nominated) == 0
             && cycle.filter(slot, &no_victims).is_none()
         {
             return Ok(slot);

@@ -21,8 +21,8 @@ use super::volumes::Binding;
 use api::Key;
 use controller_runtime::Change;
 use controller_runtime::view::{
-    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodDisruptionBudget,
-    VolumeAttachment,
+    CsiStorageCapacity, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+    PodDisruptionBudget, VolumeAttachment,
 };
 
 /// Pods whose `schedulerName` is another are left to that scheduler.
@@ -213,6 +213,7 @@ impl State {
         now: Instant,
     ) {
         mirror(&mut self.snapshot.storage.claims, change);
+        self.snapshot.storage.refusals.claim_changed(change);
         self.requeue_consumers(change.key, now);
     }
 
@@ -233,7 +234,7 @@ impl State {
         }
     }
 
-    /// A class or a CSINode has changed; `objects` finds its table.
+    /// A class, a CSIDriver or a CSINode has changed; `objects` finds its table.
     pub(super) fn storage_changed<T>(
         &mut self,
         objects: fn(&mut Snapshot) -> &mut BTreeMap<Key, Arc<T>>,
@@ -242,6 +243,27 @@ impl State {
     ) {
         mirror(objects(&mut self.snapshot), change);
         self.pending.requeue_on(ClusterEvent::Storage, now);
+    }
+
+    pub(super) fn capacity_changed(
+        &mut self,
+        change: &Change<'_, CsiStorageCapacity>,
+        now: Instant,
+    ) {
+        let capacities = &mut self.snapshot.storage.capacities;
+        if let Some(old) = change.old {
+            capacities.remove(change.key, old);
+        }
+        let Some(new) = change.new else { return };
+        capacities.insert(change.key, new);
+
+        // Drivers report after every new volume, and less space helps no pod.
+        let is_no_help = change.old.is_some_and(|old| {
+            old.meta.uid == new.meta.uid && old.volume_size_max() >= new.volume_size_max()
+        });
+        if !is_no_help {
+            self.pending.requeue_on(ClusterEvent::Storage, now);
+        }
     }
 
     pub(super) fn attachment_changed(

@@ -3,6 +3,7 @@
 
 mod neighbours;
 mod placing;
+mod storage;
 mod naive;
 mod churn;
 mod growth;

@@ -6,14 +6,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::capacity::{self, Capacities};
 use super::decide::Reason;
 use super::placed::Property;
+use super::refusals::Refusals;
 use super::snapshot::Snapshot;
 use super::volume_index::VolumeIndex;
+use super::volume_zone;
 use api::Key;
 use api::kinds::storage::HELD;
 use controller_runtime::view::{
-    ClaimUse, CsiNode, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass, VolumeAttachment,
+    ClaimUse, CsiDriver, CsiNode, CsiStorageCapacity, PersistentVolume, PersistentVolumeClaim, Pod,
+    StorageClass, VolumeAttachment,
 };
 
 /// The cluster's claims, volumes and classes.
@@ -23,6 +27,9 @@ pub(super) struct Storage {
     pub(super) volumes: VolumeIndex,
     pub(super) classes: BTreeMap<Key, Arc<StorageClass>>,
     pub(super) csi_nodes: BTreeMap<Key, Arc<CsiNode>>,
+    pub(super) drivers: BTreeMap<Key, Arc<CsiDriver>>,
+    pub(super) capacities: Capacities,
+    pub(super) refusals: Refusals,
     /// By the name of their node.
     pub(super) attachments: BTreeMap<String, BTreeMap<Key, Arc<VolumeAttachment>>>,
     /// The node and the bindings that are being written for a pod, by its UID.
@@ -36,6 +43,12 @@ impl Storage {
             Some(key) => self.volumes.get(key).is_some_and(|volume| volume.is_for(claim)),
             None => claim.selected_node().is_some(),
         }
+    }
+
+    /// Whether the driver of a class wants its free space considered.
+    fn tracks_capacity(&self, class: &StorageClass) -> bool {
+        let driver = self.drivers.get(&Key::cluster(&class.provisioner));
+        driver.is_some_and(|driver| driver.publishes_capacity())
     }
 
     /// The assumed bindings, each with its node.
@@ -69,13 +82,30 @@ enum Choice<'a> {
 /// A `WaitForFirstConsumer` claim and its chosen volume; `None` means dynamic provisioning.
 pub(super) type Binding = (Arc<PersistentVolumeClaim>, Option<Key>);
 
+/// The bytes that a pod's new volumes take of one class on one node, and the bytes that are free.
+#[derive(Default)]
+pub(super) struct Demand {
+    pub(super) requested: i64,
+    pub(super) free: i64,
+}
+
+/// A claim with delayed binding.
+struct Delayed<'a> {
+    claim: &'a Arc<PersistentVolumeClaim>,
+    class: &'a StorageClass,
+    choice: Choice<'a>,
+    /// Whether a new volume needs published space. Once a node is selected it does not: the space
+    /// there may already lack this very volume.
+    needs_capacity: bool,
+}
+
 /// The claims of one pod.
 pub(super) struct Claims<'a> {
     storage: &'a Storage,
     /// The volumes of the bound claims.
     bound: Vec<&'a PersistentVolume>,
     /// The claims with delayed binding, smallest first.
-    delayed: Vec<(&'a Arc<PersistentVolumeClaim>, &'a StorageClass, Choice<'a>)>,
+    delayed: Vec<Delayed<'a>>,
     /// The volumes that are assumed for other claims.
     taken: BTreeSet<&'a Key>,
     /// The other pods that use one of the `ReadWriteOncePod` claims.
@@ -113,7 +143,10 @@ impl<'a> Claims<'a> {
             } else if let Some(class) =
                 class.filter(|class| class.waits_for_consumer() && volume.is_empty())
             {
-                this.delayed.push((claim, class, storage.choice(claim)));
+                let choice = storage.choice(claim);
+                let needs_capacity =
+                    matches!(choice, Choice::Open) && storage.tracks_capacity(class);
+                this.delayed.push(Delayed { claim, class, choice, needs_capacity });
                 this.taken.extend(storage.assumptions().filter_map(|(_, (_, key))| key.as_ref()));
             } else {
                 return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
@@ -129,8 +162,8 @@ impl<'a> Claims<'a> {
             }
         }
 
-        this.delayed.sort_by_key(|&(claim, ..)| (claim.size(), &claim.meta.name));
-        this.delayed.dedup_by_key(|&mut (claim, ..)| &claim.meta.name);
+        this.delayed.sort_by_key(|&Delayed { claim, .. }| (claim.size(), &claim.meta.name));
+        this.delayed.dedup_by_key(|&mut Delayed { claim, .. }| &claim.meta.name);
         Ok(this)
     }
 
@@ -144,7 +177,7 @@ impl<'a> Claims<'a> {
             return Err(Reason::VolumeAffinity);
         }
         let mut bindings: Vec<Binding> = Vec::new();
-        for (claim, class, choice) in &self.delayed {
+        for Delayed { claim, class, choice, needs_capacity } in &self.delayed {
             let is_free = |key: &Key| {
                 !self.taken.contains(key)
                     && bindings.iter().all(|(_, taken)| taken.as_ref() != Some(key))
@@ -161,9 +194,56 @@ impl<'a> Claims<'a> {
             ) {
                 return Err(Reason::NoVolume);
             }
+            if volume.is_none() && *needs_capacity && self.space_for(claim, labels).is_none() {
+                return Err(Reason::Insufficient(capacity::RESOURCE.to_owned()));
+            }
             bindings.push((Arc::clone(claim), volume.map(|volume| volume.meta.key())));
         }
+
+        if !self.bound.iter().all(|volume| volume_zone::allows(&volume.meta.labels, labels)) {
+            return Err(Reason::Insufficient(volume_zone::RESOURCE.to_owned()));
+        }
         Ok(bindings)
+    }
+
+    /// Whether the free space of a driver matters to the pod.
+    pub(super) fn needs_capacity(&self) -> bool {
+        self.delayed.iter().any(|delayed| delayed.needs_capacity)
+    }
+
+    /// What the pod's new volumes would take of the published space of a feasible node, by class.
+    pub(super) fn demands(
+        &self,
+        node: &str,
+        labels: &BTreeMap<String, String>,
+    ) -> BTreeMap<&'a str, Demand> {
+        let mut demands = BTreeMap::<_, Demand>::new();
+        let bindings = self.bindings(node, labels).unwrap_or_default();
+        for (delayed, (claim, volume)) in self.delayed.iter().zip(&bindings) {
+            if delayed.needs_capacity
+                && volume.is_none()
+                && let Some(space) = self.space_for(claim, labels)
+            {
+                let demand = demands.entry(space.storage_class_name.as_str()).or_default();
+                demand.requested = demand.requested.saturating_add(claim.size().units());
+                demand.free = space.capacity.unwrap_or_default().units();
+            }
+        }
+        demands
+    }
+
+    /// How far back the [refusals](Refusals) of the pod's claims put a node; 0 without any.
+    pub(super) fn place_after_refusals(&self, node: &str) -> usize {
+        let places = self.delayed.iter().map(|it| self.storage.refusals.place(it.claim, node));
+        places.max().unwrap_or(0)
+    }
+
+    fn space_for(
+        &self,
+        claim: &PersistentVolumeClaim,
+        labels: &BTreeMap<String, String>,
+    ) -> Option<&'a CsiStorageCapacity> {
+        self.storage.capacities.largest_fitting(claim.class()?, claim.size(), labels)
     }
 }
 

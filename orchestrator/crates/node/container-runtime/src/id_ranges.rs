@@ -27,8 +27,8 @@ pub(crate) async fn root_of(pod: &PodConfig<'_>) -> Result<Option<u32>, String> 
         if let Some(root) = recorded_root(&dir)? {
             return Ok(root);
         }
-        let [users, groups] = ["/etc/subuid", "/etc/subgid"]
-            .map(|file| pool(&std::fs::read_to_string(file).unwrap_or_default()));
+        let users = read_pool("/etc/subuid".as_ref())?;
+        let groups = read_pool("/etc/subgid".as_ref())?;
         match users {
             Some(pool) if groups.as_ref() == Some(&pool) => allocate(&dir, pool),
             _ => Err(io::Error::other(
@@ -38,6 +38,15 @@ pub(crate) async fn root_of(pod: &PodConfig<'_>) -> Result<Option<u32>, String> 
         }
     };
     run_blocking(work).await.map(Some).map_err(|error| format!("user namespace: {error}"))
+}
+
+/// The [`pool`] of a file. One that cannot be read may have given the default pool to others.
+fn read_pool(file: &Path) -> io::Result<Option<Range<u32>>> {
+    match std::fs::read(file) {
+        Ok(text) => Ok(pool(&String::from_utf8_lossy(&text))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Some(DEFAULT_POOL)),
+        Err(error) => Err(io::Error::other(format!("cannot read {}: {error}", file.display()))),
+    }
 }
 
 /// The range of the user `kubelet` in the text of `/etc/subuid`, or else the default pool. `None`
@@ -106,5 +115,23 @@ mod tests {
         assert_eq!([take("a"), take("b")], [Some(ID_COUNT), None]);
         std::fs::remove_dir_all(pods.path().join("a")).expect("is removed");
         assert_eq!(take("c"), Some(ID_COUNT));
+    }
+
+    #[test]
+    fn only_a_missing_file_gives_the_default_pool() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("subuid");
+        assert_eq!(read_pool(&file).expect("is missing"), Some(DEFAULT_POOL));
+        std::fs::write(&file, b"ren\xe9:100000:65536\nkubelet:65536:131072").expect("is written");
+        assert_eq!(read_pool(&file).expect("is read"), Some(1..3));
+        assert!(read_pool(dir.path()).is_err());
+    }
+
+    #[test]
+    fn a_damaged_record_is_named() {
+        let pod = tempfile::tempdir().expect("a directory");
+        std::fs::write(pod.path().join(RECORD_FILE), "").expect("is written");
+        let error = recorded_root(pod.path()).expect_err("it is damaged");
+        assert!(error.to_string().contains(RECORD_FILE), "{error}");
     }
 }

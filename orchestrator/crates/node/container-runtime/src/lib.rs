@@ -118,6 +118,11 @@ pub trait Runtime: Send + Sync {
         false
     }
 
+    /// Where a runtime that calls CNI plugins itself finds the one of the built-in network.
+    fn cni_plugin(&self) -> Option<pod_network::plugin::Installation> {
+        None
+    }
+
     fn images(&self) -> Arc<dyn ImageService>;
 
     /// The launcher for the pod of this directory, whether or not the pod has a sandbox yet.

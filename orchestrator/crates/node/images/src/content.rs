@@ -204,11 +204,14 @@ impl ImageStore {
     }
 
     /// Directories that a layer uses without describing them.
-    pub(super) fn implied(&self, diff_id: &str) -> BTreeSet<PathBuf> {
+    pub(super) fn implied(&self, diff_id: &str) -> Result<BTreeSet<PathBuf>, ImageError> {
         let file = self.root().join(IMPLIED).join(layer_name(diff_id));
-        let text = std::fs::read(file).unwrap_or_default();
+        let text = match std::fs::read(&file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            text => text.map_err(at(&file))?,
+        };
         let paths = text.split(|byte| *byte == 0).filter(|path| !path.is_empty());
-        paths.map(|path| PathBuf::from(OsStr::from_bytes(path))).collect()
+        Ok(paths.map(|path| PathBuf::from(OsStr::from_bytes(path))).collect())
     }
 
     pub(super) fn blob(&self, digest: &str) -> PathBuf {
@@ -386,4 +389,20 @@ pub(super) fn hex(digest: &str) -> String {
 /// Half of the digest, which is still beyond collision by accident.
 pub(super) fn layer_name(diff_id: &str) -> String {
     hex(diff_id).chars().take(32).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_list_means_no_implied_directories() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = ImageStore::open(dir.path().join("images")).expect("opens");
+        let diff_id = digest_of(b"layer");
+        assert!(store.implied(&diff_id).expect("is missing").is_empty());
+        std::fs::create_dir(store.root().join(IMPLIED).join(layer_name(&diff_id)))
+            .expect("is made");
+        assert!(store.implied(&diff_id).is_err());
+    }
 }

@@ -88,7 +88,8 @@ impl ImageStore {
         if !self.has_layer(&claim.diff_id) {
             return false;
         }
-        if matches!(claim.origin, Origin::Registry { .. }) && !self.restriction(claim).exists() {
+        let is_restricted = self.restriction(claim).try_exists().unwrap_or(true);
+        if matches!(claim.origin, Origin::Registry { .. }) && !is_restricted {
             return true;
         }
 
@@ -130,5 +131,25 @@ impl ImageStore {
             // The extension keeps it apart from a pushed blob whose content is the source's name.
             Proof::Source(source) => file(&digest_of(source.as_bytes())).with_extension("source"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restriction_that_cannot_be_read_holds() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = ImageStore::open(dir.path().join("images")).expect("opens");
+        let origin = Origin::Registry { repository: "r".to_owned(), secret: None };
+        let claim = Claim { diff_id: digest_of(b"layer"), digest: digest_of(b"blob"), origin };
+        std::fs::create_dir(store.layer(&claim.diff_id)).expect("is made");
+        assert!(store.may_reuse(&claim));
+
+        // A link to itself cannot be read even by root.
+        let restriction = store.restriction(&claim);
+        std::os::unix::fs::symlink(&restriction, &restriction).expect("is linked");
+        assert!(!store.may_reuse(&claim));
     }
 }

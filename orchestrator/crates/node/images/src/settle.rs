@@ -21,14 +21,15 @@ impl ImageStore {
     pub(super) fn recover(&self) -> Result<(), ImageError> {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         let mark = self.mark(BOOT);
-        match std::fs::read_to_string(&mark) {
-            Ok(known) if known == boot => return Ok(()),
+        match std::fs::read(&mark) {
+            Ok(known) if known == boot.as_bytes() => return Ok(()),
             Ok(_) => {}
             // A store without a mark is new, or that of an older version whose pods may run.
             // So the first mark must survive a power cut; a torn later one reads as another boot.
-            Err(_) => {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return base::file::write_atomic(&mark, boot.as_bytes(), 0o644).map_err(at(&mark));
             }
+            Err(error) => return Err(at(&mark)(error)),
         }
         let _lock = self.flock("lock", FlockArg::LockExclusive)?;
         let mut index = self.index()?;
@@ -93,7 +94,7 @@ mod tests {
             }
         }
         assert!(has(&open(), "second"), "the same boot knows both");
-        std::fs::write(store.mark(BOOT), "another").expect("the directory is ours");
+        std::fs::write(store.mark(BOOT), b"torn \xff").expect("the directory is ours");
         let store = open();
         assert!(has(&store, "first") && !has(&store, "second"));
         assert!(has(&store, "testbox"), "what is built in comes back");

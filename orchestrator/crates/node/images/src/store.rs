@@ -388,7 +388,7 @@ impl ImageStore {
         let mut names = NameBudget::default();
         let mut layers = Vec::new();
         for id in distinct_layers(diff_ids) {
-            let implied = self.implied(id);
+            let implied = self.implied(id)?;
             implied.iter().try_for_each(|name| names.spend(name)).map_err(failed)?;
             layers.push(Layer { root: self.layer(id), implied });
         }

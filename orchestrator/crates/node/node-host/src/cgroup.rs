@@ -8,6 +8,7 @@
 //! written to its file: systemd applies it only later, and does not report the kernel's refusal.
 
 mod driver;
+mod root;
 mod systemd;
 
 use std::io;
@@ -15,6 +16,7 @@ use std::io;
 use parking_lot::Mutex;
 
 pub use self::driver::Driver;
+pub use self::root::{claim_standard_root, release_standard_root};
 use self::systemd::Property;
 pub use self::systemd::systemd_problem;
 pub use linux::cgroupfs::{
@@ -28,16 +30,17 @@ use pod_spec::huge_pages;
 use pod_spec::limits::{PodLimits, SHARES_MAX, SHARES_MIN, container_weight, shares, weight};
 use pod_spec::oci::{CPU_PERIOD_US, Qos};
 
-/// The root cgroup of every kubelet with the cgroupfs driver, and of ours before its root was named
-/// after the data directory. A cgroup below it is ours only if it bears the uid of one of our pods.
-const SHARED_ROOT: &str = "/kubepods";
+/// The root cgroup of Kubernetes' kubelet, and of one of our nodes on a machine. A cgroup below it is
+/// ours only if it bears the uid of one of our pods.
+pub const STANDARD_ROOT: &str = "/kubepods";
 
-/// The cgroup that a pod has: below `root` under either driver, or where an earlier version started
-/// it. For a pod without one, its path under the driver cgroupfs.
+/// The cgroup that a pod has: below `root` or [`STANDARD_ROOT`], under either driver. For a pod
+/// without one, its path below `root` under the driver cgroupfs.
 pub fn of_pod(root: &str, qos: Qos, uid: &str) -> String {
-    let name = qos.pod_cgroup(root, uid);
-    let places = [name.clone(), Driver::Systemd.path(&name), qos.pod_cgroup(SHARED_ROOT, uid)];
-    places.into_iter().find(|place| exists(place)).unwrap_or(name)
+    let names = [root, STANDARD_ROOT].map(|root| qos.pod_cgroup(root, uid));
+    let mut places =
+        Driver::ALL.iter().flat_map(|driver| names.iter().map(move |it| driver.path(it)));
+    places.find(|place| exists(place)).unwrap_or_else(|| qos.pod_cgroup(root, uid))
 }
 
 /// The cgroup of the attempt `id`. It bears the digits of the `containerID`, by which node agents
@@ -47,11 +50,12 @@ pub fn of_container(pod_cgroup: &str, uid: &str, id: &str) -> String {
     if exists(&former) { former } else { format!("{pod_cgroup}/{}", container_digest(uid, id)) }
 }
 
-/// The pod's cgroups below [`SHARED_ROOT`].
-pub fn below_shared_root(uid: &str) -> Vec<String> {
+/// The pod's cgroups below [`STANDARD_ROOT`].
+pub fn below_standard_root(uid: &str) -> Vec<String> {
     let classes = [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort];
-    let cgroups = classes.map(|qos| qos.pod_cgroup(SHARED_ROOT, uid));
-    cgroups.into_iter().filter(|cgroup| exists(cgroup)).collect()
+    let names = classes.map(|qos| qos.pod_cgroup(STANDARD_ROOT, uid));
+    let cgroups = names.iter().flat_map(|name| Driver::ALL.map(|driver| driver.path(name)));
+    cgroups.filter(|cgroup| exists(cgroup)).collect()
 }
 
 /// Creates a pod's cgroup, the parent of its containers' cgroups, sets its limits and updates the
@@ -183,12 +187,11 @@ pub fn update_qos_weight(pod_cgroup: &str) -> io::Result<()> {
     let _turn = TURN.lock();
 
     let class = pod_cgroup.rsplit_once('/').map_or("", |(class, _)| class);
-    // Leave other kubelets' classes alone. Guaranteed pods have no class cgroup.
-    let ours = !class.starts_with(&format!("{SHARED_ROOT}/")) && exists(class);
+    // Guaranteed pods have no class cgroup.
     let [least, most] = [SHARES_MIN, SHARES_MAX].map(kernel_weight);
     match driver::last_level(class) {
-        Some("besteffort") if ours => set_weight(class, least),
-        Some("burstable") if ours => {
+        Some("besteffort") if exists(class) => set_weight(class, least),
+        Some("burstable") if exists(class) => {
             let file = if is_v2() { "cpu.weight" } else { "cpu.shares" };
             let pods = linux::cgroupfs::read_children(class, "cpu", file);
             let weights = pods.iter().filter_map(|weight| weight.trim().parse::<u64>().ok());

@@ -4,11 +4,26 @@
 //! They move to a cgroup beside that of the pods, so that they outlive `up` and count against no
 //! limit of the pods.
 
+use std::path::Path;
+
 use shim::State;
 
 /// The cgroup of the shims whose pods are below `cgroup_root`.
 pub fn cgroup(cgroup_root: &str) -> String {
     format!("{}-shims", cgroup_root.trim_end_matches('/'))
+}
+
+/// The uids of the pods whose shims run, by the pod directory in each one's command line. They are
+/// known even if the data directory was deleted.
+pub fn uids(cgroup_root: &str) -> Vec<String> {
+    let uid_of = |pid: i32| {
+        let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let command = String::from_utf8_lossy(&command);
+        let is_pod_dir = |word: &&Path| word.parent().is_some_and(|it| it.ends_with("pods"));
+        let pod_dir = command.split('\0').skip(1).map(Path::new).find(is_pod_dir)?;
+        Some(pod_dir.file_name()?.to_str()?.to_owned())
+    };
+    linux::cgroupfs::processes(&cgroup(cgroup_root)).into_iter().filter_map(uid_of).collect()
 }
 
 /// Moves a shim and its pause process to the shims' cgroup. A failure is only logged, since the pod

@@ -39,7 +39,12 @@ pub(crate) fn trust_sources(
 ) -> Result<(), NetworkError> {
     let words = |text: String| BTreeSet::from_iter(text.split_whitespace().map(str::to_owned));
     let record = folder.join(RECORD);
-    let ours = words(std::fs::read_to_string(&record).unwrap_or_default());
+    let ours = match std::fs::read(&record) {
+        Ok(text) => words(String::from_utf8_lossy(&text).into_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeSet::new(),
+        // The sources of former nodes would stay trusted for good.
+        Err(error) => return Err(kernel(record.display().to_string())(error)),
+    };
     if ours.is_empty() && wanted.is_empty() {
         return Ok(());
     }
@@ -75,4 +80,17 @@ pub(crate) fn trust_sources(
 fn trusted(arguments: &[String]) -> io::Result<String> {
     let arguments = ["--zone=trusted"].into_iter().chain(arguments.iter().map(String::as_str));
     programs::run(PROGRAM, &Vec::from_iter(arguments))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sources_do_not_count_as_removed_while_their_record_cannot_be_read() {
+        let dir = tempfile::tempdir().expect("a directory");
+        trust_sources(dir.path(), &BTreeSet::new(), true).expect("there is nothing to remove");
+        std::fs::create_dir(dir.path().join(RECORD)).expect("is made");
+        assert!(trust_sources(dir.path(), &BTreeSet::new(), true).is_err());
+    }
 }

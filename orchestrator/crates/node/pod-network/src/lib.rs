@@ -14,14 +14,16 @@
 //!
 //! With dual stack, the bridge and each pod have an address and routes of each IP family.
 //!
-//! The `mesh` leads to the pods of other nodes. With `cni`, plugins take the place of both. A CRI
-//! runtime reaches the bridge through our own [`plugin`].
+//! The `mesh` leads to the pods of other nodes. With `cni`, plugins follow the bridge in a chain,
+//! or take the place of both; a node can [`change_over`]. Multus and CRI runtimes reach the bridge
+//! through our own [`plugin`].
 //!
 //! The host may change under it. `sync` keeps the `bridge`, `forwarding` and the accept rules in the
 //! host's `firewall` in place, whenever `monitor` sees a change. All this speaks netlink; programs
 //! are run only for iptables-legacy, firewalld and wireguard-go.
 
 mod bridge;
+pub mod change_over;
 mod cni;
 mod firewall;
 mod firewalld;
@@ -31,6 +33,7 @@ mod ipv6_forwarding;
 mod link;
 mod mesh;
 mod monitor;
+mod netns;
 pub mod plugin;
 mod preflight;
 #[doc(hidden)]
@@ -55,7 +58,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use tokio::sync::watch;
 
-pub use cni::{CniOptions, plugin_address};
+pub use cni::chain::{ChainOptions, INSTALLATION_FILE, uninstall, uninstall_if_unchained};
+pub use cni::{CniOptions, has_plugins, plugin_address};
 pub use ipam::Pool;
 pub use mesh::cluster_set::{ClusterNetwork, ClusterSet, ROUTED_RANGES, routed_ranges};
 pub use mesh::{
@@ -65,6 +69,7 @@ pub use preflight::{Finding, preflight};
 pub use routes::{Route, remove_route_via, route_via};
 
 use cni::Cni;
+use cni::chain::Chain;
 use object_model::ip::PerFamily;
 use object_model::{Cidr, HasFamily, IpFamily, IpRange, IpRanges, Ips, Object};
 use ruleset::Traffic;
@@ -132,6 +137,8 @@ pub struct NetworkConfig {
     pub mesh: Option<MeshOptions>,
     /// Leaves pods' links and addresses to CNI plugins.
     pub cni: Option<CniOptions>,
+    /// Lets CNI plugins follow the bridge. Without effect beside `cni`.
+    pub chain: Option<ChainOptions>,
 }
 
 impl NetworkConfig {
@@ -162,6 +169,7 @@ pub struct Network {
     /// Where the node keeps the state of its network.
     folder: PathBuf,
     cni: Option<Cni>,
+    chain: Option<Chain>,
     problem: watch::Sender<Option<String>>,
 }
 
@@ -178,14 +186,12 @@ impl Network {
 
         // A node cannot switch between the bridge and CNI plugins while the other is still set up.
         let has_other_pods = match config.cni {
-            Some(_) => {
-                routes::all().await?.iter().any(|route| route.link.as_ref() == Some(&config.bridge))
-            }
+            Some(_) => change_over::is_due(&config, &folder).await?,
             None => cni::has_pods(&folder),
         };
         if has_other_pods {
             let remedy = format!(
-                "run `{}` before --no-network is added or removed",
+                "run `{}` before the built-in network is turned off or on",
                 advice::command!("down")
             );
             return Err(kernel("this node is still set up for another network")(
@@ -195,9 +201,21 @@ impl Network {
 
         let cni = config.cni.clone().map(|cni| Cni::open(cni, config.pod_cidr, &folder));
         let cni = cni.transpose()?;
+        let chain = match &config.chain {
+            Some(chain) if cni.is_none() => {
+                Some(Chain::open(chain.clone(), config.pod_cidr, &folder))
+            }
+            // Plugins or a runtime would take our former configuration for the primary one.
+            _ => {
+                if let Err(error) = uninstall(&folder) {
+                    logging::warn!(%error, "the built-in network's CNI plugin is still installed");
+                }
+                None
+            }
+        };
         let mtu = AtomicU32::new(bridge::DEFAULT_MTU);
         let problem = watch::Sender::new(cni.as_ref().and_then(Cni::problem));
-        let network = Self { config, pool, mtu, folder, cni, problem };
+        let network = Self { config, pool, mtu, folder, cni, chain, problem };
 
         // `maintain` logs what is wrong with the firewall.
         network.sync().await?;
@@ -269,17 +287,50 @@ impl Network {
     /// address.
     #[tasks::boxed]
     pub async fn connect(&self, pod: &Object, netns: OwnedFd) -> Result<Ips, NetworkError> {
-        match &self.cni {
-            Some(cni) => cni.add(pod, netns).await,
-            None => self.attach(pod.uid(), netns).await,
+        match (&self.cni, &self.chain) {
+            (Some(cni), _) => cni.add(pod, netns).await,
+            (None, Some(chain)) => chain.connect(self, pod, netns).await,
+            (None, None) => self.attach(pod.uid(), netns).await,
         }
     }
 
-    /// Asks the plugins, if there are any, whether a pod is still connected as they left it.
+    /// Whether the pod may be the installer of a CNI plugin, and would find nothing to join.
+    pub fn is_chain_awaited_by(&self, pod: &Object) -> bool {
+        self.chain.as_ref().is_some_and(|chain| chain.is_awaited_by(pod))
+    }
+
+    /// Puts our plugin into the machine's CNI folders, for others to join. It blocks.
+    pub fn install_chain(&self) -> Result<(), NetworkError> {
+        self.chain.as_ref().map_or(Ok(()), Chain::install)
+    }
+
+    /// Whether the last kubelet ended before all plugins of the pod's chain had answered.
+    pub fn has_unfinished_chain(&self, uid: &str) -> bool {
+        self.chain.as_ref().is_some_and(|chain| chain.attachments.is_unfinished(uid))
+    }
+
+    /// A sentence for each annotation that asks the built-in network in vain for a plugin's work. The
+    /// pod is connected. `of_runtime` is our plugin in the folders of a CRI runtime.
+    pub fn ignored_annotations(
+        &self,
+        pod: &Object,
+        of_runtime: Option<&plugin::Installation>,
+    ) -> Vec<String> {
+        // A plugin that replaces the bridge may read annotations from the API, as Cilium does.
+        if self.has_plugin() {
+            return Vec::new();
+        }
+        cni::chain::ignored_annotations(pod, || match of_runtime {
+            Some(installation) => installation.active().ok()?,
+            None => self.chain.as_ref()?.attachments.plugins_of(pod.uid()),
+        })
+    }
+
+    /// Asks the plugins that replace the bridge whether a pod is still connected as they left it.
     #[tasks::boxed]
     pub async fn check(&self, uid: &str) -> Result<(), NetworkError> {
         match &self.cni {
-            Some(cni) => cni.check(uid).await,
+            Some(cni) => cni.attachments.check(uid).await,
             None => Ok(()),
         }
     }
@@ -288,18 +339,39 @@ impl Network {
     /// had none.
     #[tasks::boxed]
     pub async fn disconnect(&self, uid: &str) -> Result<(), NetworkError> {
-        match &self.cni {
-            Some(cni) => cni.release(uid).await,
-            None => link::disconnect(uid).await,
-        }
+        let released = self.release_plugins(uid).await;
+        self.remove_link(uid).await.and(released)
     }
 
     /// Takes the pod's interface away and frees its address. Not an error if it had none.
     pub async fn detach(&self, uid: &str) -> Result<(), NetworkError> {
-        self.disconnect(uid).await?;
+        // A DEL that fails is repeated later, and does not need the address.
+        let released = self.release_plugins(uid).await;
+        self.remove_link(uid).await?;
+
         let pool = Arc::clone(&self.pool);
         let uid = uid.to_owned();
-        blocking(move || pool.release(&uid).map_err(kernel("freeing an address"))).await
+        let freed = blocking(move || pool.release(&uid).map_err(kernel("freeing an address")));
+        freed.await.and(released)
+    }
+
+    #[tasks::boxed]
+    async fn release_plugins(&self, uid: &str) -> Result<(), NetworkError> {
+        match (&self.cni, &self.chain) {
+            (Some(cni), _) => cni.attachments.release(uid).await,
+            (None, Some(chain)) => chain.attachments.release(uid).await,
+            (None, None) => Ok(()),
+        }
+    }
+
+    #[tasks::boxed]
+    async fn remove_link(&self, uid: &str) -> Result<(), NetworkError> {
+        if self.has_plugin() {
+            return Ok(());
+        }
+        let removed = link::disconnect(uid).await;
+        netns::unpin(uid);
+        removed
     }
 }
 
@@ -367,11 +439,12 @@ pub async fn release(folder: &Path) -> Vec<NetworkError> {
     failures
 }
 
-/// Removes the bridge, the interfaces of its pods, its devices to other nodes, and what the host's
-/// firewall and forwarding have for them. Not an error if there are none. Where the bridge is
-/// shared, `uids` tell which pods are ours.
+/// Removes the bridge, the interfaces and namespaces of its pods, its devices to other nodes, and
+/// what the host's firewall and forwarding have for them. Not an error if there are none. Where the
+/// bridge is shared, `uids` tell which pods are ours.
 #[tasks::boxed]
 pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
+    uids.iter().for_each(|uid| netns::unpin(uid));
     link::remove_bridge(bridge, uids).await?;
     mesh::remove_devices(bridge).await?;
     mesh::cluster_set::remove(bridge).await?;

@@ -23,10 +23,16 @@ impl Network {
     /// Repairs the pod network whenever the host's links, routes or firewall change. Never returns.
     #[tasks::boxed]
     pub async fn maintain(&self) -> Infallible {
-        let Some(cni) = &self.cni else { return self.keep_host().await };
+        let plugins = async {
+            match (&self.cni, &self.chain) {
+                (Some(cni), _) => cni.maintain(&self.problem).await,
+                (None, Some(chain)) => chain.maintain().await,
+                (None, None) => std::future::pending().await,
+            }
+        };
         tokio::select! {
             never = self.keep_host() => never,
-            never = cni.maintain(&self.problem) => never,
+            never = plugins => never,
         }
     }
 

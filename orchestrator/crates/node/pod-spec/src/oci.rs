@@ -387,7 +387,11 @@ pub fn seccomp_profile<'a>(
 
 /// The `mounts` section: the kernel's file systems, then the volumes.
 fn mounts(input: &SpecInput<'_>) -> Vec<Value> {
-    let plain = |target: &str, kind: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": kind, "options": options});
+    let plain = |target: &str, kind: &str, options: &[&str]| {
+        json!({
+            "destination": target, "type": kind, "source": kind, "options": options,
+        })
+    };
     let access = if is_privileged(input.container) { "rw" } else { "ro" };
     // Programs open their terminal by name, so the container's user must own it. Not for root,
     // which also creates terminals for other users.

@@ -90,7 +90,10 @@ mod tests {
 
     #[test]
     fn services_without_an_address_are_left_out() {
-        let service = |address: &str, ports: Value| json!({"metadata": {"name": "s"}, "spec": {"clusterIP": address, "ports": ports}});
+        let service = |address: &str, ports: Value| {
+            let spec = json!({"clusterIP": address, "ports": ports});
+            json!({"metadata": {"name": "s"}, "spec": spec})
+        };
         let port = json!([{"port": 1}]);
         assert!(run(&[service("None", port.clone()), service("", port)]).is_empty());
         let six = run(&[service("fd00::1", json!([{"port": 1}]))]);

@@ -15,25 +15,25 @@ use node_host::{cgroup, disk_usage, machine};
 use pod_spec::container::container_digest;
 use pod_spec::limits::{SHARES_MAX, SHARES_MIN};
 
-/// Names and help, in the order of the fields of [`Traffic`].
-const RECEIVE: [[&str; 2]; 4] = [
-    ["container_network_receive_bytes_total", "Bytes received."],
-    ["container_network_receive_packets_total", "Packets received."],
-    ["container_network_receive_errors_total", "Errors while receiving."],
-    ["container_network_receive_packets_dropped_total", "Packets dropped while receiving."],
+/// Names, in the order of the fields of [`Traffic`].
+const RECEIVE: [&str; 4] = [
+    "container_network_receive_bytes_total",
+    "container_network_receive_packets_total",
+    "container_network_receive_errors_total",
+    "container_network_receive_packets_dropped_total",
 ];
-const TRANSMIT: [[&str; 2]; 4] = [
-    ["container_network_transmit_bytes_total", "Bytes sent."],
-    ["container_network_transmit_packets_total", "Packets sent."],
-    ["container_network_transmit_errors_total", "Errors while sending."],
-    ["container_network_transmit_packets_dropped_total", "Packets dropped while sending."],
+const TRANSMIT: [&str; 4] = [
+    "container_network_transmit_bytes_total",
+    "container_network_transmit_packets_total",
+    "container_network_transmit_errors_total",
+    "container_network_transmit_packets_dropped_total",
 ];
-/// A value's name and help, and its key in cgroup v2's `io.stat`.
-const DISK: [(&str, &str, &str); 4] = [
-    ("container_fs_reads_bytes_total", "Bytes read.", "rbytes"),
-    ("container_fs_writes_bytes_total", "Bytes written.", "wbytes"),
-    ("container_fs_reads_total", "Reads completed.", "rios"),
-    ("container_fs_writes_total", "Writes completed.", "wios"),
+/// A value's name, and its key in cgroup v2's `io.stat`.
+const DISK: [(&str, &str); 4] = [
+    ("container_fs_reads_bytes_total", "rbytes"),
+    ("container_fs_writes_bytes_total", "wbytes"),
+    ("container_fs_reads_total", "rios"),
+    ("container_fs_writes_total", "wios"),
 ];
 /// The `image` label of a pod's traffic. Queries select that by `image!=""`, because other runtimes
 /// count it for the pause container.
@@ -51,11 +51,11 @@ struct Group<'a> {
 }
 
 impl Group<'_> {
-    /// Adds a sample with the cgroup's labels. `about` is the metric's name and help.
+    /// Adds a sample with the cgroup's labels.
     fn add(
         &self,
         page: &mut Page,
-        about: [&'static str; 2],
+        metric: &'static str,
         extra: Option<(&'static str, &str)>,
         value: f64,
     ) {
@@ -69,14 +69,14 @@ impl Group<'_> {
             ("pod", pod),
         ];
         labels.extend(extra);
-        page.sample(about[0], about[1], &labels, value);
+        page.sample(metric, &labels, value);
     }
 }
 
 pub(crate) fn page(sample: &Sample, layers: &Sizes, data_dir: &Path) -> String {
     let mut page = Page::default();
-    page.sample("machine_cpu_cores", "Logical processors.", &[], machine::processors() as f64);
-    page.sample("machine_memory_bytes", "Installed memory.", &[], machine::memory() as f64);
+    page.sample("machine_cpu_cores", &[], machine::processors() as f64);
+    page.sample("machine_memory_bytes", &[], machine::memory() as f64);
 
     let node = Group { id: ROOT, ..Group::default() };
     usage(&mut page, sample, node);
@@ -87,9 +87,9 @@ pub(crate) fn page(sample: &Sample, layers: &Sizes, data_dir: &Path) -> String {
     let device = device_path(&format!("{}:{}", major(number), minor(number)));
     let space = |page: &mut Page, group: Group<'_>, used: f64| {
         let label = Some(("device", device.as_str()));
-        group.add(page, ["container_fs_usage_bytes", "Disk space in use."], label, used);
+        group.add(page, "container_fs_usage_bytes", label, used);
         let size = disk.capacity_bytes as f64;
-        group.add(page, ["container_fs_limit_bytes", "Size of the disk."], label, size);
+        group.add(page, "container_fs_limit_bytes", label, size);
     };
     space(&mut page, node, disk.used_bytes as f64);
 
@@ -114,8 +114,8 @@ pub(crate) fn page(sample: &Sample, layers: &Sizes, data_dir: &Path) -> String {
             if let Some(bytes) = layers.get(id) {
                 space(&mut page, group, *bytes as f64);
             }
-            let about = ["container_start_time_seconds", "Start since the Unix epoch."];
-            group.add(&mut page, about, None, one.started_ms as f64 / 1e3);
+            let metric = "container_start_time_seconds";
+            group.add(&mut page, metric, None, one.started_ms as f64 / 1e3);
         }
     }
     page.into_text()
@@ -126,54 +126,38 @@ fn usage(page: &mut Page, sample: &Sample, group: Group<'_>) {
     let Some(usage) = sample.usage.get(group.id) else { return };
     let id = group.id;
     let v2 = cgroup::is_v2();
-    let about = ["container_cpu_usage_seconds_total", "CPU time consumed."];
-    group.add(page, about, Some(("cpu", "total")), usage.cpu_ns as f64 / 1e9);
+    let metric = "container_cpu_usage_seconds_total";
+    group.add(page, metric, Some(("cpu", "total")), usage.cpu_ns as f64 / 1e9);
 
     let memory = cgroup::read(id, "memory", "memory.stat").unwrap_or_default();
     let swap = if v2 { counters::number(id, "memory", "memory.swap.current") } else { None };
-    let mut add = |name, help, value: f64| group.add(page, [name, help], None, value);
-    for (name, help, value) in [
-        ("container_memory_working_set_bytes", "Memory in use.", usage.memory.working_set_bytes),
-        ("container_memory_usage_bytes", "Memory, with all page cache.", usage.memory.usage_bytes),
-        ("container_memory_rss", "Anonymous memory in bytes.", usage.memory.rss_bytes),
-        (
-            "container_memory_cache",
-            "Page cache in bytes.",
-            field(&memory, if v2 { "file" } else { "total_cache" }),
-        ),
-        (
-            "container_memory_swap",
-            "Swap in bytes.",
-            swap.unwrap_or_else(|| field(&memory, "total_swap")),
-        ),
-        (
-            "container_spec_memory_limit_bytes",
-            "Memory limit; 0 for none.",
-            counters::memory_limit(id).unwrap_or(0),
-        ),
-        (
-            "container_oom_events_total",
-            "Kills for lack of memory.",
-            linux::cgroupfs::oom_kills(id).cast_signed(),
-        ),
-        ("container_last_seen", "Time of this sample.", sample.time.as_second()),
+    let mut add = |name, value: f64| group.add(page, name, None, value);
+    for (name, value) in [
+        ("container_memory_working_set_bytes", usage.memory.working_set_bytes),
+        ("container_memory_usage_bytes", usage.memory.usage_bytes),
+        ("container_memory_rss", usage.memory.rss_bytes),
+        ("container_memory_cache", field(&memory, if v2 { "file" } else { "total_cache" })),
+        ("container_memory_swap", swap.unwrap_or_else(|| field(&memory, "total_swap"))),
+        ("container_spec_memory_limit_bytes", counters::memory_limit(id).unwrap_or(0)),
+        ("container_oom_events_total", linux::cgroupfs::oom_kills(id).cast_signed()),
+        ("container_last_seen", sample.time.as_second()),
     ] {
-        add(name, help, value as f64);
+        add(name, value as f64);
     }
 
     if let Some(Throttling { periods, throttled_periods, throttled_ns }) = counters::throttling(id)
     {
         let throttled = throttled_periods as f64;
         let seconds = throttled_ns as f64 / 1e9;
-        add("container_cpu_cfs_periods_total", "Periods of the CPU limit.", periods as f64);
-        add("container_cpu_cfs_throttled_periods_total", "Periods throttled.", throttled);
-        add("container_cpu_cfs_throttled_seconds_total", "Time throttled.", seconds);
+        add("container_cpu_cfs_periods_total", periods as f64);
+        add("container_cpu_cfs_throttled_periods_total", throttled);
+        add("container_cpu_cfs_throttled_seconds_total", seconds);
     }
 
     for (number, counts) in disks(id) {
         let device = device_path(&number);
-        for ((name, help, _), count) in DISK.into_iter().zip(counts) {
-            group.add(page, [name, help], Some(("device", &device)), count);
+        for ((name, _), count) in DISK.into_iter().zip(counts) {
+            group.add(page, name, Some(("device", &device)), count);
         }
     }
 }
@@ -187,13 +171,13 @@ fn cpu_spec(page: &mut Page, group: Group<'_>) {
             .map(|file| counters::number(group.id, "cpu", file))
     };
 
-    for (about, value) in [
-        (["container_spec_cpu_quota", "CPU limit in microseconds a period."], quota),
-        (["container_spec_cpu_period", "Period of the CPU limit in microseconds."], period),
-        (["container_spec_cpu_shares", "CPU weight, in the units of cgroup v1."], shares),
+    for (metric, value) in [
+        ("container_spec_cpu_quota", quota),
+        ("container_spec_cpu_period", period),
+        ("container_spec_cpu_shares", shares),
     ] {
         if let Some(value) = value.filter(|value| *value > 0) {
-            group.add(page, about, None, value as f64);
+            group.add(page, metric, None, value as f64);
         }
     }
 }
@@ -210,10 +194,10 @@ fn cpu_spec_v2(max: &str, weight: &str) -> [Option<i64>; 3] {
 
 fn tasks(page: &mut Page, group: Group<'_>) {
     if let Some(list) = cgroup::read(group.id, "cpu", "cgroup.procs") {
-        group.add(page, ["container_processes", "Processes."], None, list.lines().count() as f64);
+        group.add(page, "container_processes", None, list.lines().count() as f64);
     }
     if let Some(threads) = counters::tasks(group.id) {
-        group.add(page, ["container_threads", "Threads."], None, threads as f64);
+        group.add(page, "container_threads", None, threads as f64);
     }
 }
 
@@ -225,8 +209,8 @@ fn network(page: &mut Page, group: Group<'_>, process: &str) {
         }
         for (names, traffic) in [(RECEIVE, receive), (TRANSMIT, transmit)] {
             let Traffic { bytes, packets, errors, dropped } = traffic;
-            for (about, count) in names.into_iter().zip([bytes, packets, errors, dropped]) {
-                group.add(page, about, Some(("interface", &name)), count as f64);
+            for (metric, count) in names.into_iter().zip([bytes, packets, errors, dropped]) {
+                group.add(page, metric, Some(("interface", &name)), count as f64);
             }
         }
     }
@@ -252,7 +236,7 @@ fn disks_v2(stat: &str) -> Disks {
                 .split(' ')
                 .find_map(|field| field.strip_prefix(key)?.strip_prefix('=')?.parse().ok())
         };
-        Some((number.to_owned(), DISK.map(|(_, _, key)| count(key).unwrap_or(0.0))))
+        Some((number.to_owned(), DISK.map(|(_, key)| count(key).unwrap_or(0.0))))
     };
     stat.lines().filter_map(disk).collect()
 }

@@ -368,7 +368,11 @@ mod tests {
 
     #[test]
     fn what_is_missing_or_leaves_the_volume_is_named() {
-        let item = |path: &str| json!({"configMap": {"name": "m", "items": [{"key": "text", "path": path}]}});
+        let item = |path: &str| {
+            json!({
+                "configMap": {"name": "m", "items": [{"key": "text", "path": path}]},
+            })
+        };
         let table = [
             (json!({"configMap": {"name": "no"}}), "configmap \"no\" not found"),
             (json!({"secret": {"secretName": "no"}}), "secret \"no\" not found"),

@@ -46,7 +46,8 @@ pub fn write_etc(
     let name = format!("{}_{namespace}({})", text(&meta.name), text(&meta.uid));
     let (resolver, warnings) = dns::resolver(spec, namespace, &name, dns, of_node);
     let hosts = if spec.host_network == Some(true) {
-        hosts::of_node(spec, &std::fs::read_to_string("/etc/hosts").unwrap_or_default())
+        let path = Path::new("/etc/hosts");
+        hosts::of_node(spec, &read_hosts(path).map_err(disk(path))?)
     } else {
         hosts::own(spec, namespace, &text(&meta.name), addresses, &dns.domain)
     };
@@ -60,4 +61,26 @@ pub fn write_etc(
         std::fs::set_permissions(&path, PermissionsExt::from_mode(0o644)).map_err(disk(&path))?;
     }
     Ok(warnings)
+}
+
+/// The text of a hosts file, whose comments may have any encoding; empty if it is missing.
+fn read_hosts(path: &Path) -> std::io::Result<String> {
+    match std::fs::read(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
+        text => Ok(String::from_utf8_lossy(&text?).into_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comment_in_another_encoding_hides_no_host() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("hosts");
+        assert_eq!(read_hosts(&path).expect("is missing"), "");
+        std::fs::write(&path, b"# caf\xe9\n192.0.2.1 nas\n").expect("is written");
+        assert!(read_hosts(&path).expect("is read").ends_with("192.0.2.1 nas\n"));
+    }
 }

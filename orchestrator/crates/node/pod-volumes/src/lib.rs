@@ -85,6 +85,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The keys that sign the tokens that CSI drivers ask for; none on a node that has joined.
     pub token_keys: SigningKeys,
+    /// Whether the node may take the machine's `/var/lib/kubelet`.
+    pub claims_kubelet_dir: bool,
 }
 
 /// The volumes that the node's pods use now.
@@ -350,7 +352,10 @@ mod tests {
     #[test]
     fn a_pod_has_a_memory_limit_if_all_its_containers_have_one() {
         let limit = |main: &[&str], init: &[&str]| {
-            let container = |(nth, limit): (usize, &&str)| json!({"name": format!("c{nth}"), "resources": {"limits": {"memory": limit}}});
+            let container = |(nth, limit): (usize, &&str)| {
+                let resources = json!({"limits": {"memory": limit}});
+                json!({"name": format!("c{nth}"), "resources": resources})
+            };
             let all =
                 |limits: &[&str]| limits.iter().enumerate().map(container).collect::<Vec<_>>();
             let spec = json!({"containers": all(main), "initContainers": all(init)});

@@ -156,8 +156,7 @@ impl VolumeMetrics {
     /// Adds the metrics of volumes to the kubelet's `/metrics`.
     #[tasks::boxed]
     pub async fn report(&self, page: &mut Page, csi: &Csi) {
-        let help = "Time of an operation on a volume";
-        page.include("storage_operation_duration_seconds", help, self.operations.clone());
+        page.include("storage_operation_duration_seconds", self.operations.clone());
         self.report_counts(page);
         for (claim, disk) in self.measure(csi, |_| true).await {
             report_claim(page, &claim.meta.key(), disk);
@@ -207,7 +206,7 @@ impl VolumeMetrics {
             let states = ["desired_state_of_world", "actual_state_of_world"];
             for (state, count) in states.into_iter().zip(counts) {
                 let labels = [("plugin_name", plugin), ("state", state)];
-                page.sample("volume_manager_total_volumes", "Volumes.", &labels, count.into());
+                page.sample("volume_manager_total_volumes", &labels, count.into());
             }
         }
     }
@@ -304,15 +303,15 @@ fn count(path: &Path) -> Option<Disk> {
 fn report_claim(page: &mut Page, claim: &Key, disk: Disk) {
     let namespace = claim.namespace.as_deref().unwrap_or_default();
     let labels = [("namespace", namespace), ("persistentvolumeclaim", claim.name.as_str())];
-    for (name, help, value) in [
-        ("kubelet_volume_stats_capacity_bytes", "Size of the volume.", disk.capacity_bytes),
-        ("kubelet_volume_stats_available_bytes", "Bytes available.", disk.available_bytes),
-        ("kubelet_volume_stats_used_bytes", "Bytes in use.", disk.used_bytes),
-        ("kubelet_volume_stats_inodes", "Inodes of the volume.", disk.inodes),
-        ("kubelet_volume_stats_inodes_free", "Inodes available.", disk.inodes_free),
-        ("kubelet_volume_stats_inodes_used", "Inodes in use.", disk.inodes_used),
+    for (name, value) in [
+        ("kubelet_volume_stats_capacity_bytes", disk.capacity_bytes),
+        ("kubelet_volume_stats_available_bytes", disk.available_bytes),
+        ("kubelet_volume_stats_used_bytes", disk.used_bytes),
+        ("kubelet_volume_stats_inodes", disk.inodes),
+        ("kubelet_volume_stats_inodes_free", disk.inodes_free),
+        ("kubelet_volume_stats_inodes_used", disk.inodes_used),
     ] {
-        page.sample(name, help, &labels, value as f64);
+        page.sample(name, &labels, value as f64);
     }
 }
 

@@ -15,7 +15,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{PodSpec, Volume};
-use linux::mountinfo;
+use linux::mountinfo::{self, PropagationType};
 use nix::fcntl::{OFlag, open};
 use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sys::stat::Mode;
@@ -68,8 +68,18 @@ pub fn fill(
     // Canonical, as paths in mountinfo are.
     let pod_dir = pod_dir.canonicalize().map_err(disk(pod_dir))?;
     let mounts = mountinfo::of_thread().map_err(disk(folder))?;
-    let mut mounted = Vec::from_iter(mounts.into_iter().map(|mount| mount.point));
+    let mut mounted = Vec::new();
     let mut outcome = Ok(());
+    for mount in mounts.into_iter().filter(|mount| mount.point.starts_with(folder)) {
+        // Version 0.3.0 left the mounts of claims private. Those of drivers are their own business.
+        let is_ours = !mount.point.starts_with(of_plugin(folder, CSI));
+        if is_ours && mount.propagation == PropagationType::Private {
+            let shared = stage::change(&mount.point, MsFlags::MS_SHARED).map_err(io::Error::from);
+            let shared = shared.map_err(disk(&mount.point));
+            outcome = outcome.and(shared);
+        }
+        mounted.push(mount.point);
+    }
 
     for Entry { plugin, name, origin } in entries {
         let point = of_plugin(folder, plugin).join(name);
@@ -123,13 +133,13 @@ fn mount(
         tree => tree?,
     };
 
-    std::fs::create_dir_all(point)?;
-    stage::attach(&tree, point)?;
     if matches!(origin, Origin::Node(_)) {
         // Otherwise its unmount would take along what the node mounts below the original.
-        stage::change(point, MsFlags::MS_PRIVATE)?;
+        stage::make_private(&tree)?;
     }
-    Ok(())
+    // Below the shared directory it becomes shared, which a `hostPath` with propagation needs.
+    std::fs::create_dir_all(point)?;
+    stage::attach(&tree, point)
 }
 
 fn clone_mount(path: &Path) -> io::Result<OwnedFd> {

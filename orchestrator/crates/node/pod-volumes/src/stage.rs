@@ -81,10 +81,20 @@ pub(crate) fn copy(file: &OwnedFd, whole: bool) -> io::Result<OwnedFd> {
 /// Makes a cloned mount read-only, with all below it.
 pub(crate) fn seal(tree: &OwnedFd) -> Result<(), ConfigError> {
     let to = MountAttr { attr_set: MOUNT_ATTR_RDONLY, attr_clr: 0, propagation: 0, userns_fd: 0 };
+    set_attributes(tree, &to).map_err(|error| ConfigError(format!("recursiveReadOnly: {error}")))
+}
+
+/// Separates a cloned mount from its original, so that neither sees the other's later mounts.
+pub(crate) fn make_private(tree: &OwnedFd) -> io::Result<()> {
+    let propagation = MsFlags::MS_PRIVATE.bits();
+    set_attributes(tree, &MountAttr { attr_set: 0, attr_clr: 0, propagation, userns_fd: 0 })
+}
+
+fn set_attributes(tree: &OwnedFd, to: &MountAttr) -> io::Result<()> {
     let flags = AT_EMPTY_PATH | AT_RECURSIVE;
     let size = size_of::<MountAttr>();
-    let set = create_syscall().mount_setattr(tree.as_fd(), Path::new(""), flags, &to, size);
-    set.map_err(|error| ConfigError(format!("recursiveReadOnly: {error}")))
+    let set = create_syscall().mount_setattr(tree.as_fd(), Path::new(""), flags, to, size);
+    set.map_err(io::Error::other)
 }
 
 /// Detaches the node's mounts at and below these directories, so that removing them reaches no

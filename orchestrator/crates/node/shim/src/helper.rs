@@ -51,7 +51,10 @@ impl Helper {
             return Ok(Self { pipe: nonblocking(result)?, text: Vec::new() });
         }
 
-        // Only the child gets here.
+        // Only the child gets here. libcontainer names an exec's socket with `fastrand`, whose own
+        // seed is the clock: two helpers that read it together would bind the same name.
+        fastrand::seed(std::process::id().into());
+
         let outcome = reset_signals().map_err(|error| error.to_string()).and_then(|()| work());
         let outcome = outcome.map_or_else(Report::Failed, Report::Running);
         let mut line = serde_json::to_vec(&outcome).unwrap_or_default();
@@ -115,4 +118,27 @@ fn reset_signals() -> nix::Result<()> {
     }
 
     nix::sys::signal::sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// The report of a helper that does `work`.
+    pub(crate) fn report_of(work: impl FnOnce() -> Result<i32, String>) -> Report {
+        let mut helper = Helper::start(work).expect("it forks");
+        helper.wait(Instant::now() + Duration::from_secs(30));
+        helper.read().expect("it has reported")
+    }
+
+    /// Goal: helpers that begin with one state of the generator, as equal clocks give them, do not
+    /// draw the same name for their sockets.
+    #[test]
+    fn helpers_draw_different_numbers() {
+        fastrand::seed(1);
+        let draw = || Ok(fastrand::i32(..));
+        assert_ne!(report_of(draw), report_of(draw));
+    }
 }

@@ -42,10 +42,14 @@ const SET_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The id of a pod's root on the node, if it has been given one.
 pub fn recorded_root(pod: &Path) -> io::Result<Option<u32>> {
-    match std::fs::read_to_string(pod.join(RECORD_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        text => text?.parse().map(Some).map_err(io::Error::other),
-    }
+    let path = pod.join(RECORD_FILE);
+    let root = match std::fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        text => text.and_then(|text| text.parse().map_err(io::Error::other)),
+    };
+    root.map(Some).map_err(|error| {
+        io::Error::other(format!("cannot read {} ({error}); delete its pod", path.display()))
+    })
 }
 
 pub(super) struct UserNamespace {

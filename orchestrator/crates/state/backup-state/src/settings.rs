@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -92,13 +92,28 @@ pub struct Local {
 impl Local {
     /// A damaged file counts as missing: the next start writes it again from flags and store.
     pub fn read(data_dir: &Path) -> anyhow::Result<Self> {
+        Ok(Self::parse(data_dir)?.unwrap_or_default())
+    }
+
+    /// Refuses a damaged file. A command knows only from it that the backups are to be encrypted.
+    pub fn read_for_command(data_dir: &Path) -> anyhow::Result<Self> {
+        Self::parse(data_dir)?.map_err(|error| {
+            anyhow!(
+                "{} is damaged ({error}); restart this master, which writes it again, or remove it \
+                 and give the backups' place and passphrase as flags",
+                data_dir.join(FILE).display()
+            )
+        })
+    }
+
+    fn parse(data_dir: &Path) -> anyhow::Result<serde_json::Result<Self>> {
         use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
         let path = data_dir.join(FILE);
         match fs::read(&path) {
-            Ok(text) => Ok(serde_json::from_slice(&text).unwrap_or_default()),
+            Ok(text) => Ok(serde_json::from_slice(&text)),
             // Any user may list or verify a backup that flags name.
             Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => {
-                Ok(Self::default())
+                Ok(Ok(Self::default()))
             }
             Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
         }

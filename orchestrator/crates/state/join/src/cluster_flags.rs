@@ -10,15 +10,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::addons::{DISABLE, disabled_names};
 use crate::{Settings, Transport};
 
 pub const POD_NETWORK: &str = "pod-network";
 pub const VXLAN_PORT: &str = "vxlan-port";
 pub const WIREGUARD_PORT: &str = "wireguard-port";
+/// `--disable network`, which unlike the other names of that flag stays when it is left out.
+pub const NO_NETWORK: &str = "no-network";
 pub const API_VIP: &str = "api-vip";
 pub const API_PORT: &str = "api-port";
 /// Their values are fields of [`Settings`], or, for the port, that of most masters.
-const KEPT_ELSEWHERE: [&str; 5] = [POD_NETWORK, VXLAN_PORT, WIREGUARD_PORT, API_VIP, API_PORT];
+const KEPT_ELSEWHERE: [&str; 6] =
+    [NO_NETWORK, POD_NETWORK, VXLAN_PORT, WIREGUARD_PORT, API_VIP, API_PORT];
 
 /// Values by the flag's name. A switch is a boolean, and a group of flags an object.
 pub type Values = BTreeMap<String, Value>;
@@ -44,6 +48,7 @@ impl ClusterFlags {
     /// Records the start of `master` with `own`. At its first it only sets what nobody has set.
     pub fn record(&mut self, master: &str, own: &Values) {
         let last = self.given.insert(master.to_owned(), own.clone());
+        let disabled = self.disabled_after(last.as_ref());
         for (flag, value) in own.iter().filter(|(flag, _)| !KEPT_ELSEWHERE.contains(&flag.as_str()))
         {
             let is_edited = last.as_ref().is_some_and(|last| last.get(flag) != Some(value));
@@ -59,6 +64,22 @@ impl ClusterFlags {
                 self.values.extend(left.next().map(|other| (flag.clone(), other.clone())));
             }
         }
+
+        self.values.remove(DISABLE);
+        if !disabled.is_empty() {
+            self.values.insert(DISABLE.to_owned(), disabled.into());
+        }
+    }
+
+    /// The value of `--disable`, once a master's start has replaced its `last` one. The lists of all
+    /// masters add up, so a part stays off until the last master that names it leaves it out.
+    fn disabled_after(&self, last: Option<&Values>) -> String {
+        let mut names: BTreeSet<&str> = disabled_names(&self.values).collect();
+        for name in last.into_iter().flat_map(disabled_names) {
+            names.remove(name);
+        }
+        names.extend(self.given.values().flat_map(disabled_names));
+        Vec::from_iter(names).join(",")
     }
 }
 
@@ -80,7 +101,7 @@ impl Settings {
                 set(WIREGUARD_PORT, port.to_string());
             }
             Transport::Direct => drop(set(POD_NETWORK, "direct".to_owned())),
-            Transport::Cni => {}
+            Transport::Cni => drop(values.insert(NO_NETWORK.to_owned(), true.into())),
         }
         values
     }
@@ -104,7 +125,7 @@ impl Settings {
                 let own = describe(flag, Some(value));
                 if flag == API_PORT {
                     ports.insert(own.clone(), format!("{master} has {own}"));
-                } else if cluster.get(flag) != Some(value) {
+                } else if flag != DISABLE && cluster.get(flag) != Some(value) {
                     let theirs =
                         Some(describe(flag, cluster.get(flag))).filter(|theirs| *theirs != own);
                     lines.push(format!(
@@ -129,6 +150,7 @@ impl Settings {
 
 /// A flag as it is typed.
 pub fn describe(flag: &str, value: Option<&Value>) -> String {
+    let flag = if flag == NO_NETWORK { "disable network" } else { flag };
     match value {
         None => format!("no --{flag}"),
         Some(Value::String(text)) => format!("--{flag} {text}"),
@@ -141,6 +163,25 @@ pub fn describe(flag: &str, value: Option<&Value>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_parts_that_masters_disable_add_up() {
+        let mut flags = ClusterFlags::default();
+        for (master, given, expected) in [
+            ("a", Some("servicelb"), Some("servicelb")),
+            ("b", None, Some("servicelb")),
+            ("b", Some("dns,servicelb"), Some("dns,servicelb")),
+            ("b", Some("dns"), Some("dns,servicelb")),
+            ("a", None, Some("dns")),
+            ("b", None, None),
+        ] {
+            flags.record(
+                master,
+                &Values::from_iter(given.map(|list| (DISABLE.into(), list.into()))),
+            );
+            assert_eq!(flags.values.get(DISABLE).and_then(Value::as_str), expected);
+        }
+    }
 
     #[test]
     fn only_an_edit_changes_a_value() {

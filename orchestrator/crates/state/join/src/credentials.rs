@@ -164,7 +164,7 @@ pub(crate) fn stage_keys(data_dir: &Path, files: &BTreeMap<String, String>) -> i
 /// Moves a master's keys into `pki/` if its join got as far as the membership, and else removes them.
 pub fn finish_join(data_dir: &Path) -> io::Result<()> {
     let staged = data_dir.join(MACHINE_FOLDER).join(GRANTED);
-    if staged.exists()
+    if staged.try_exists()?
         && Membership::read(data_dir)?.is_some_and(|membership| membership.role == Role::Master)
     {
         let pki = data_dir.join(PKI);

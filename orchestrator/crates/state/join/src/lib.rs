@@ -11,6 +11,7 @@
 //!
 //! From then on the key is the machine's password: a node renews its certificates with it alone.
 
+pub mod addons;
 mod binding;
 pub mod cluster_flags;
 mod connection;
@@ -25,10 +26,12 @@ pub mod protocol;
 mod registrar;
 pub mod rotation;
 pub mod security;
+mod serving;
 mod settings;
 mod token;
 pub mod version;
 
+pub use addons::Addon;
 pub use binding::{
     Binding, IsDeclared, bindings, bindings_at, bound_name, check_master_name, declared_ranges,
     forget, masters, register_master, reserve_range,

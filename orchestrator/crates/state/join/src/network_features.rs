@@ -24,6 +24,8 @@ pub const ENABLE_IPV6: &str =
 /// The features in a [`Version`].
 pub(crate) const IPV6: &str = "IPv6";
 const WIREGUARD: &str = "WireGuard";
+/// Going from the built-in network to a CNI plugin or back. An earlier release ends `up` instead.
+const CHANGE_OVER: &str = "Switching the pod network";
 /// The prefix of a [`NodeRecord`]. A pod range follows, which later nodes use again, so the records
 /// of deleted nodes do not pile up.
 const NODE_RECORDS: &str = "/orchestrator/node-features/";
@@ -45,7 +47,7 @@ pub fn is_ipv6_enabled() -> bool {
 
 /// The features that this machine announces.
 pub(crate) fn of_this_machine() -> &'static [&'static str] {
-    if is_ipv6_enabled() { &[IPV6, WIREGUARD] } else { &[WIREGUARD] }
+    if is_ipv6_enabled() { &[IPV6, WIREGUARD, CHANGE_OVER] } else { &[WIREGUARD, CHANGE_OVER] }
 }
 
 /// Refuses to turn a mode on while a machine does not know it.
@@ -56,15 +58,17 @@ pub async fn check_cluster(
     after: &Settings,
 ) -> Result<(), Status> {
     let in_use = required(before);
-    for feature in required(after) {
+    let is_switch = (before.transport == Transport::Cni) != (after.transport == Transport::Cni);
+    for feature in required(after).into_iter().chain(is_switch.then_some(CHANGE_OVER)) {
         if in_use.contains(&feature) {
             continue;
         }
         let mut names = machines_without(store, feature).await?;
         names.truncate(NAMES_MAX);
         if !names.is_empty() {
+            let verb = if feature == CHANGE_OVER { "is refused" } else { "cannot be turned on" };
             return Err(Status::forbidden_path(format!(
-                "{feature} cannot be turned on while machines lack it: {}. Start this master as \
+                "{feature} {verb} while machines lack it: {}. Start this master as \
                  before. On each of them, {}. Then restart its `up`, or else retire it with `{}`",
                 names.join(", "),
                 remedy(feature),
@@ -89,7 +93,9 @@ pub(crate) fn check_machine(settings: &Settings, version: &Version) -> Result<()
 /// Records a node's features. A failure is only logged: a full store must not stop a renewal.
 #[tasks::boxed]
 pub(crate) async fn record_node(store: &Store, node: &Binding, version: &Version) {
-    let known = [IPV6, WIREGUARD].into_iter().filter_map(|feature| version.features.get(feature));
+    let known = [IPV6, WIREGUARD, CHANGE_OVER]
+        .into_iter()
+        .filter_map(|feature| version.features.get(feature));
     let record = NodeRecord { key: node.key.clone(), features: known.cloned().collect() };
     let value = serde_json::json!(record).to_string();
 

@@ -32,7 +32,7 @@ pub struct Request {
     pub role: Role,
     /// The release that it runs.
     pub version: Version,
-    /// For the kubelet's serving certificate.
+    /// For the kubelet's serving certificate. The first is the address of the Node.
     pub addresses: Vec<IpAddr>,
     /// The range that it had before its Node was deleted.
     pub preferred_pod_cidr: Option<IpRange>,

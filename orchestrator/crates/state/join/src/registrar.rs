@@ -14,12 +14,13 @@ use tokio::sync::watch;
 
 use crate::binding::{Binding, Decision, IsDeclared, Machine, State};
 use crate::protocol::{ENCRYPTION_KEYS, Grant, Request};
+use crate::serving::Reserved;
 use crate::token::secret_key;
 use crate::{BootstrapToken, Role, Settings, network_features, rotation, version};
 use api::kinds::{ENDPOINT_SLICE, NODE, SECRET};
 use api::{IpRanges, Key, Object, Status};
 use pki::Pki;
-use pki::machine::{NodeIssuer, PublicKey};
+use pki::machine::{NodeIssuer, PublicKey, api_server_hosts};
 use registry::{Actor, Registry, WriteOptions, codec};
 
 /// Addresses in one serving certificate.
@@ -135,6 +136,41 @@ impl Registrar {
         let settings = settings(registry).await?;
         network_features::check_machine(&settings, &request.version)?;
         self.grant(registry, request, key, &bound, settings).await
+    }
+
+    /// Adds to a node's grant the serving certificate that pods can verify, if its request has come
+    /// from the node's own address. `source` is the address of the connection.
+    #[doc(hidden)]
+    pub fn certify_for_pods(
+        &self,
+        mut grant: Grant,
+        request: &Request,
+        key: &PublicKey,
+        source: IpAddr,
+    ) -> Result<Grant, Status> {
+        let Request { name, addresses, .. } = request;
+        let (Some(certificates), Some(&address)) = (&mut grant.certificates, addresses.first())
+        else {
+            return Ok(grant);
+        };
+
+        let mut of_masters = api_server_hosts(&self.pki_dir).map_err(Status::internal)?;
+        of_masters.extend(grant.masters.iter().map(|master| master.ip().to_string()));
+        let reserved = Reserved { settings: &grant.settings, of_masters: &of_masters };
+        if !reserved.allows_address(address, source) {
+            logging::info!(
+                name, %address, %source,
+                "pods cannot verify this kubelet: its address is reserved, or not its request's source"
+            );
+            return Ok(grant);
+        }
+
+        let mut hosts = vec![address.to_string()];
+        hosts.extend(reserved.allows_name(name).then(|| name.clone()));
+        let now = time::OffsetDateTime::now_utc();
+        let issued = self.issuer.borrow().issue_for_pods(name, key, &hosts, now, self.life);
+        certificates.serving += &issued.map_err(Status::internal)?;
+        Ok(grant)
     }
 
     async fn grant(

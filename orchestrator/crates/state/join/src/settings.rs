@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Addon;
 use crate::cluster_flags::ClusterFlags;
 use api::{IpRange, IpRanges};
 use registry::key;
@@ -35,7 +36,10 @@ impl Settings {
     /// Whether a node's components must restart to go from these to `other`.
     pub fn differs_for_nodes(&self, other: &Self) -> bool {
         let used = |it: &Self| (it.cluster_cidr, it.service_cidr, it.domain.clone(), it.transport);
-        used(self) != used(other) || self.security().is_hardened != other.security().is_hardened
+        let of_nodes = [Addon::Dns, Addon::KubeProxy, Addon::NetworkPolicy];
+        used(self) != used(other)
+            || self.security().is_hardened != other.security().is_hardened
+            || of_nodes.into_iter().any(|addon| self.is_disabled(addon) != other.is_disabled(addon))
     }
 
     /// The settings in the store; `None` until the first master has started.

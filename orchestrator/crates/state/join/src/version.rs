@@ -52,11 +52,12 @@ impl Version {
     /// The version of this program, with the features that it has on this machine.
     pub fn current() -> Self {
         let release = env!("CARGO_PKG_VERSION").to_owned();
-        let features = [SECURITY_FLAGS, PUSHED_IMAGES, ENCRYPTION_REPORTS]
-            .iter()
-            .chain(network_features::of_this_machine())
-            .map(|feature| (*feature).to_owned())
-            .collect();
+        let features =
+            [SECURITY_FLAGS, PUSHED_IMAGES, ENCRYPTION_REPORTS, registry::IMAGE_RESOLUTION]
+                .iter()
+                .chain(network_features::of_this_machine())
+                .map(|feature| (*feature).to_owned())
+                .collect();
         Self { release, protocol: PROTOCOL, formats: registry::FORMATS, features }
     }
 

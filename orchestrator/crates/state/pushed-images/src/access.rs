@@ -10,7 +10,8 @@ use api::rbac::Attributes;
 use api::{Key, Object};
 use object_model::image_name::Reference;
 use object_model::image_name::pushed::{self, PUBLIC_NAMESPACE};
-use registry::{codec, key, pod_images};
+use object_model::image_name::resolution::pod_images;
+use registry::{codec, key};
 use store_client::Range;
 
 use crate::digest::Digest;
@@ -147,7 +148,7 @@ impl ImageRegistry {
 /// A node can make a mirror pod with any image, so those count only for the images of everybody.
 fn versions_in(pods: &[Object], path: &RepositoryPath) -> Vec<Version> {
     let counts = |pod: &&Object| path.namespace == PUBLIC_NAMESPACE || !mirror_pod::is_mirror(pod);
-    let images = pods.iter().filter(counts).flat_map(pod_images).map(|(_, image)| image);
+    let images = pods.iter().filter(counts).flat_map(pod_images).map(|image| image.resolved);
     let version = |image: &str| {
         let reference = Reference::parse(image).ok()?;
         pushed::locate(&reference)

@@ -235,9 +235,9 @@ impl ImageRegistry {
     }
 }
 
-/// The digests after an `@` in a JSON text.
+/// The digests after an `@` in a JSON text. A pod's annotation has several, with commas between.
 fn digests_in(text: &str) -> impl Iterator<Item = Digest> {
-    text.split('@').skip(1).filter_map(|rest| Digest::parse(rest.split('"').next()?).ok())
+    text.split('@').skip(1).filter_map(|rest| Digest::parse(rest.split(['"', ',']).next()?).ok())
 }
 
 #[cfg(test)]
@@ -250,5 +250,8 @@ mod tests {
         let template =
             serde_json::json!({"a": "me@example.org", "b": [format!("shop:v1@{}", of(""))]});
         assert_eq!(Vec::from_iter(digests_in(&template.to_string())), [of("")]);
+
+        let annotation = serde_json::json!(format!("a=x:1@{},b=y:1@{}", of("x"), of("y")));
+        assert_eq!(Vec::from_iter(digests_in(&annotation.to_string())), [of("x"), of("y")]);
     }
 }

@@ -1,10 +1,13 @@
 //! Passes a newly pushed tag on to the pods that were created earlier and are waiting for it.
 
+use std::collections::BTreeMap;
+
 use api::kinds::{POD, mirror_pod};
 use api::{FieldSelector, Object, Selector, Status};
 use object_model::image_name::Reference;
 use object_model::image_name::pushed::{self, PUBLIC_NAMESPACE};
-use registry::{Actor, ListOptions, Subresource, requested_image, set_pushed_image};
+use object_model::image_name::resolution::{self, ANNOTATION, PodImage, pod_images};
+use registry::{Actor, ListOptions, Subresource, is_unstarted};
 
 use crate::ImageRegistry;
 use crate::digest::Digest;
@@ -46,9 +49,8 @@ impl ImageRegistry {
         let mut listing = self.objects.listing(&POD, scope, &options).await?;
         let mut pods = Vec::new();
         while let Some(pod) = listing.next().await?.filter(|_| pods.len() < PODS_MAX) {
-            let is_current =
-                |at: &str| pod.text(at).is_some_and(|it| it.ends_with(digest.as_str()));
-            if !waiting_for(&pod, &of.path.name, tag).iter().all(|(at, _)| is_current(at)) {
+            let is_current = |image: &PodImage<'_>| image.resolved.ends_with(digest.as_str());
+            if !waiting_for(&pod, &of.path.name, tag).iter().all(is_current) {
                 pods.push(pod);
             }
         }
@@ -58,24 +60,20 @@ impl ImageRegistry {
     async fn update_pod(&self, pod: &Object, repository: &str, tag: &str) -> Result<(), Status> {
         let namespace = pod.namespace().unwrap_or_default();
         let mut changes = Vec::new();
-        for (pointer, image) in waiting_for(pod, repository, tag) {
-            let pinned = self.objects.pushed_image(namespace, image).await?;
-            changes.extend(pinned.map(|pinned| (pointer, image, pinned)));
+        for image in waiting_for(pod, repository, tag) {
+            let requested = resolution::requested(pod, image.written);
+            let full = self.objects.pushed_image(namespace, requested).await?;
+            changes.extend(full.map(|full| (image.key, requested, full)));
         }
         let change = |current: &mut Object| {
-            for (pointer, image, pinned) in &changes {
-                // The container may have started since the pod was listed.
-                if !waiting_for(current, repository, tag).contains(&(pointer.clone(), *image)) {
-                    continue;
+            let listed = current.clone();
+            // A container may have started, or got another image, since the pod was listed.
+            for image in waiting_for(&listed, repository, tag) {
+                let requested = resolution::requested(&listed, image.written);
+                let is_same = |key: &str, name: &str| key == image.key && name == requested;
+                if let Some((.., full)) = changes.iter().find(|(key, name, _)| is_same(key, name)) {
+                    ask_for_new_build(current, &image, full);
                 }
-                // A former digest is only dropped. Admission then reads the tag within this write,
-                // so the later of two pushes wins.
-                let has_digest = current.text(pointer) != Some(*image);
-                set_pushed_image(
-                    current,
-                    pointer,
-                    if has_digest { image } else { pinned.as_str() },
-                );
             }
             Ok(())
         };
@@ -84,38 +82,48 @@ impl ImageRegistry {
     }
 }
 
-/// The images of the containers that name this tag and have never run, with their JSON pointers.
-fn waiting_for<'a>(pod: &'a Object, repository: &str, tag: &str) -> Vec<(String, &'a str)> {
-    let is_wanted = |image: &&str| {
-        Reference::parse(image).is_ok_and(|image| {
+/// Changes a pod so that admission reads the image's tag again. It does so within the same write,
+/// so the later of two pushes wins.
+fn ask_for_new_build(pod: &mut Object, image: &PodImage<'_>, full: &str) {
+    let requested = resolution::requested(pod, image.written);
+    if requested != image.written {
+        resolution::rewrite(pod, &image.pointer, requested);
+        return;
+    }
+
+    let entries = resolution::entries(pod.annotation(ANNOTATION));
+    let mut entries: BTreeMap<_, _> =
+        entries.map(|(key, name)| (key.to_owned(), name.to_owned())).collect();
+    entries.insert(image.key.clone(), full.to_owned());
+    resolution::set_entries(pod, &entries);
+}
+
+/// The images of the containers that name this tag and have never run.
+fn waiting_for<'a>(pod: &'a Object, repository: &str, tag: &str) -> Vec<PodImage<'a>> {
+    if mirror_pod::is_mirror(pod) {
+        return Vec::new();
+    }
+    let is_wanted = |image: &PodImage<'_>| {
+        Reference::parse(resolution::requested(pod, image.written)).is_ok_and(|image| {
             let located = pushed::locate(&image).map(|(_, name)| name);
             image.tag() == Some(tag)
                 && located.unwrap_or_else(|| pushed::repository(&image.name())) == repository
         })
     };
-    let mut found = Vec::new();
-    let mut started = Vec::new();
-    for (list, statuses) in [
-        ("/spec/initContainers", "/status/initContainerStatuses"),
-        ("/spec/containers", "/status/containerStatuses"),
-    ] {
-        for (nth, container) in pod.items(list).iter().enumerate() {
-            let status =
-                pod.items(statuses).iter().find(|status| status["name"] == container["name"]);
-            let has_run = status.is_some_and(|status| status.get("containerID").is_some());
-            if has_run || mirror_pod::is_mirror(pod) {
-                started.extend(container["image"].as_str().filter(|image| image.contains('@')));
-                continue;
-            }
-            let image = container["image"].as_str().map(|image| requested_image(pod, image));
-            found.extend(
-                image.filter(is_wanted).map(|image| (format!("{list}/{nth}/image"), image)),
-            );
-        }
-    }
+    let is_container = |image: &PodImage<'_>| {
+        ["/spec/containers/", "/spec/initContainers/"]
+            .iter()
+            .any(|at| image.pointer.starts_with(at))
+    };
+    let containers = pod_images(pod).into_iter().filter(is_container);
+    let (mut found, started): (Vec<_>, Vec<_>) =
+        containers.partition(|image| is_unstarted(pod, &image.key));
 
     // An init container and the containers after it must not run two builds of one tag.
-    found.retain(|(at, _)| pod.text(at).is_none_or(|image| !started.contains(&image)));
+    let has_begun = |image: &PodImage<'_>| {
+        image.resolved.contains('@') && started.iter().any(|other| other.resolved == image.resolved)
+    };
+    found.retain(|image| is_wanted(image) && !has_begun(image));
     found
 }
 
@@ -125,35 +133,52 @@ mod tests {
 
     use super::*;
 
+    fn waiting(pod: &Object) -> Vec<String> {
+        waiting_for(pod, "shop", "v2").into_iter().map(|image| image.key).collect()
+    }
+
     #[test]
     fn only_containers_that_have_never_run_get_the_tag() {
         let pinned = format!("shop:v2@{}", crate::digest::of(""));
         let full = format!("{}/a/shop:v2", pushed::REGISTRY);
         let images = ["shop:v2", "shop:v2", "shop:v1", "cart:v2", &pinned, &full];
-        let containers = (0..).zip(images).map(|(nth, image)| json!({"name": nth, "image": image}));
+        let containers =
+            ('a'..).zip(images).map(|(name, image)| json!({"name": name, "image": image}));
         let pod = Object::from_value(json!({
             "spec": {"containers": Vec::from_iter(containers)},
-            "status": {"containerStatuses": [{"name": 0, "containerID": "c"}, {"name": 1}]},
+            "status": {"containerStatuses": [{"name": "a", "containerID": "c"}, {"name": "b"}]},
         }));
-        let pod = pod.unwrap();
-        let pointers =
-            Vec::from_iter(waiting_for(&pod, "shop", "v2").into_iter().map(|(at, _)| at));
-        assert_eq!(pointers, ["/spec/containers/1/image", "/spec/containers/5/image"]);
+        assert_eq!(waiting(&pod.unwrap()), ["b", "f"]);
     }
 
     #[test]
-    fn a_digest_follows_its_tag_only_if_admission_has_chosen_it() {
+    fn a_build_that_has_begun_to_run_is_kept() {
+        let full = format!("{}/a/shop:v2@{}", pushed::REGISTRY, crate::digest::of(""));
+        let mut pod = Object::from_value(json!({
+            "metadata": {"annotations": {ANNOTATION: format!("c={full},i={full}")}},
+            "spec": {
+                "initContainers": [{"name": "i", "image": "shop:v2"}],
+                "containers": [{"name": "c", "image": "shop:v2"}],
+            },
+        }))
+        .unwrap();
+        assert_eq!(waiting(&pod), ["c", "i"]);
+
+        pod.set("/status/initContainerStatuses", json!([{"name": "i", "containerID": "c"}]));
+        assert!(waiting(&pod).is_empty());
+    }
+
+    #[test]
+    fn a_digest_in_the_spec_follows_its_tag_only_if_admission_has_chosen_it() {
         let tagged = format!("{}/a/shop:v2", pushed::REGISTRY);
         let pinned = format!("{tagged}@{}", crate::digest::of(""));
-        let mut pod =
-            Object::from_value(json!({"spec": {"containers": [{"image": pinned}]}})).unwrap();
-        assert_eq!(waiting_for(&pod, "shop", "v2"), []);
+        let spec = json!({"containers": [{"name": "c", "image": pinned}]});
+        let mut pod = Object::from_value(json!({"spec": spec})).unwrap();
+        assert!(waiting(&pod).is_empty());
 
-        set_pushed_image(&mut pod, "/spec/containers/0/image", &pinned);
-        assert_eq!(waiting_for(&pod, "shop", "v2")[0].1, tagged);
-
-        pod.set("/spec/initContainers", json!([{"name": "i", "image": pinned}]));
-        pod.set("/status/initContainerStatuses", json!([{"name": "i", "containerID": "c"}]));
-        assert_eq!(waiting_for(&pod, "shop", "v2"), [], "that build has begun to run");
+        resolution::rewrite(&mut pod, "/spec/containers/0/image", &pinned);
+        let listed = pod.clone();
+        ask_for_new_build(&mut pod, &waiting_for(&listed, "shop", "v2")[0], "");
+        assert_eq!(pod.text("/spec/containers/0/image"), Some(&*tagged));
     }
 }

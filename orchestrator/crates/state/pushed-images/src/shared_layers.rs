@@ -19,7 +19,8 @@ use tokio::sync::{Mutex, Semaphore};
 use api::Object;
 use api::kinds::NODE;
 use object_model::image_name::Reference;
-use registry::{ListOptions, pod_images};
+use object_model::image_name::resolution::pod_images;
+use registry::ListOptions;
 
 use crate::blobs::OCTET_STREAM;
 use crate::respond::{self, Body, Error, Reply};
@@ -92,7 +93,7 @@ impl ImageRegistry {
         };
         let pods = self.pods_on(node, None).await?;
         let mut images =
-            pods.iter().flat_map(pod_images).flat_map(|(_, image)| Reference::parse(image));
+            pods.iter().flat_map(pod_images).flat_map(|image| Reference::parse(image.resolved));
         if !images.any(|image| image.name() == repository) {
             return Err(Error::denied("no pod of this node has that image"));
         }

@@ -13,7 +13,6 @@ use bytes::Bytes;
 
 use super::{Registry, codec, key};
 use api::claim::{AllocationRequest, Claim, Pool};
-use api::kinds::{SERVICE, service};
 use api::{Kind, Object, Status};
 use store_client::{Range, Txn};
 
@@ -35,22 +34,16 @@ pub(super) struct Plan {
 
 /// The keys of an object's claims.
 pub(super) fn held(kind: &Kind, object: &Object) -> BTreeSet<String> {
-    let mut keys = BTreeSet::from_iter(kind.allocation().allocated(object).iter().map(key::claim));
-    if kind == &*SERVICE {
-        // A `Claim` cannot hold an IPv6 address.
-        keys.extend(service::cluster_ips(object).map(key::service_ip));
-    }
-    keys
+    let claims = kind.allocation().allocated(object);
+    let addresses = kind.allocation().cluster_ips(object);
+    claims.iter().map(key::claim).chain(addresses.into_iter().map(key::service_ip)).collect()
 }
 
 impl Plan {
     pub(super) fn new(kind: &Kind, before: Option<&Object>, after: &Object) -> Self {
         let before = before.map(|before| held(kind, before)).unwrap_or_default();
-        let mut named_addresses = Vec::new();
-        if kind == &*SERVICE {
-            named_addresses.extend(service::cluster_ips(after));
-            named_addresses.retain(|address| !before.contains(&key::service_ip(*address)));
-        }
+        let mut named_addresses = kind.allocation().cluster_ips(after);
+        named_addresses.retain(|address| !before.contains(&key::service_ip(*address)));
 
         let choices = kind.allocation().to_allocate(after);
         Self { choices, named_addresses, before, after: BTreeSet::new() }
@@ -68,6 +61,17 @@ impl Plan {
 }
 
 impl Registry {
+    /// Gives an object its IP families, or refuses those that the cluster lacks.
+    pub(super) fn assign_families(
+        &self,
+        kind: &Kind,
+        before: Option<&Object>,
+        after: &mut Object,
+    ) -> Result<(), Status> {
+        let cluster = self.service_cidr().families();
+        kind.allocation().assign_families(before, after, cluster).into_result(kind, after.name())
+    }
+
     /// Allocates the values that the client left open, and checks those that it named. If a value
     /// is taken before the write commits, this runs again.
     pub(super) async fn allocate(
@@ -85,12 +89,7 @@ impl Registry {
         }
         for choice in &plan.choices {
             match &choice.pool {
-                Pool::ServiceAddresses => {
-                    let primary = self.service_cidr().families().primary();
-                    let family = service::family_to_allocate(object, choice).unwrap_or(primary);
-                    let address = self.free_address(family).await?;
-                    service::set_cluster_ip(object, choice, address);
-                }
+                Pool::ServiceAddresses => self.allocate_address(object, choice).await?,
                 Pool::NodePorts(protocol) => {
                     let port =
                         self.free_port(protocol, &kind.allocation().allocated(object)).await?;
@@ -104,9 +103,12 @@ impl Registry {
             return Ok(());
         }
 
+        // Cluster IPs were checked above. One that is taken since then only causes a retry.
+        let checked = kind.allocation().cluster_ips(object);
         for claim in kind.allocation().allocated(object) {
             let path = key::claim(&claim);
-            let is_checked = kind == &*SERVICE && matches!(claim, Claim::ServiceAddress(_));
+            let is_checked =
+                matches!(claim, Claim::ServiceAddress(ip) if checked.contains(&ip.into()));
             if !is_checked && !plan.before.contains(&path) && self.is_taken(path).await? {
                 let cause = kind.allocation().already_allocated(object, &claim);
                 return Err(Status::invalid(kind, object.name(), vec![cause]));

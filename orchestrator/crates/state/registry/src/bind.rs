@@ -78,6 +78,7 @@ impl Registry {
             bound.set("/spec/nodeName", node);
             binding.labels().for_each(|(key, value)| bound.set_label(key, value));
             binding.annotations().for_each(|(key, value)| bound.set_annotation(key, value));
+            self.pin_images_for_node(&current, &mut bound).await?;
             self.copy_topology_labels(&mut bound).await?;
             bound.remove("/status/nominatedNodeName");
             bound.set_condition(json!({

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use super::{ListOptions, Registry, key};
+use api::claim::AllocationRequest;
 use api::kinds::service_cidr::{self, MANAGED_BY, MANAGED_BY_LABEL};
 use api::kinds::{IP_ADDRESS, SERVICE, SERVICE_CIDR, service};
 use api::{HasFamily as _, IpFamily, IpRange, IpRanges, Key, Object, Status};
@@ -37,14 +38,17 @@ impl Registry {
         Ok(configured.iter().chain(added).collect())
     }
 
-    /// Gives a Service its IP families, or refuses those that the cluster lacks.
-    pub(super) fn assign_families(
+    /// Sets the field that `request` names to a free cluster IP of the family that it needs.
+    pub(super) async fn allocate_address(
         &self,
-        before: Option<&Object>,
-        after: &mut Object,
+        object: &mut Object,
+        request: &AllocationRequest,
     ) -> Result<(), Status> {
-        let causes = service::assign_families(before, after, self.service_cidr().families());
-        causes.into_result(&SERVICE, after.name())
+        let primary = self.service_cidr().families().primary();
+        let family = service::family_to_allocate(object, request).unwrap_or(primary);
+        let address = self.free_address(family).await?;
+        service::set_cluster_ip(object, request, address);
+        Ok(())
     }
 
     /// Refuses a cluster IP that the client has named, unless it is in a range and free.
@@ -71,7 +75,7 @@ impl Registry {
 
     /// A free cluster IP: random tries in the configured range first, then a scan of all ranges.
     #[tasks::boxed]
-    pub(super) async fn free_address(&self, family: IpFamily) -> Result<IpAddr, Status> {
+    async fn free_address(&self, family: IpFamily) -> Result<IpAddr, Status> {
         if let Some(range) = self.service_cidr().get(family) {
             let [dynamic, _] = bands(range);
             let path = |offset| range.nth(offset).map(key::service_ip);

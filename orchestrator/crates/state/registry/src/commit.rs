@@ -87,8 +87,7 @@ impl<'a> Change<'a> {
         for released in &self.release {
             txn = txn.delete(released.clone());
         }
-        if value.is_none() && self.kind == &*api::kinds::NODE {
-            // This revokes a joined node's certificate and frees its pod range.
+        if value.is_none() && self.kind.delete_strategy().ends_node_binding() {
             txn = txn.delete(key::node_binding(&self.key.name));
         }
 

@@ -20,8 +20,6 @@ use super::history::stamp::{Author, Stamp};
 use super::key;
 use store_client::{Entry, Range, Store, StoreError, Txn};
 
-/// How often history is compacted unless told otherwise.
-pub const INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
 /// How often the store's size is looked at. The busiest cluster writes 200 MB in that time.
 const SIZE_INTERVAL: Duration = Duration::from_secs(10);
 /// The quota of a store that reports none: etcd's default. A larger one gives history no more room.

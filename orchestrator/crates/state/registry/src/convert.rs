@@ -142,7 +142,11 @@ impl Registry {
         objects: Vec<Object>,
     ) -> Result<Vec<Object>, Status> {
         let sent: Vec<_> = objects.iter().map(Object::as_value).collect();
-        let request = json!({"uid": super::new_uid(), "desiredAPIVersion": to.api_version(), "objects": sent});
+        let request = json!({
+            "uid": super::new_uid(),
+            "desiredAPIVersion": to.api_version(),
+            "objects": sent,
+        });
         let sent_review = review::new(
             "apiextensions.k8s.io",
             "ConversionReview",

@@ -1,6 +1,7 @@
 //! The write path of a new object, which a client sends or applies.
 
 use super::admission::{Plugin, protection_finalizer};
+use super::builtin_crds::Bundled;
 use super::commit::{Change, Outcome};
 use super::dynamic::Rounds;
 use super::normalize::normalize;
@@ -127,11 +128,9 @@ impl Write<'_> {
         }
         // Some defaults follow from the name and from what the server has just decided.
         normalize(kind, &mut object);
-        if kind == &*api::kinds::SERVICE {
-            registry.assign_families(None, &mut object)?;
-        }
+        registry.assign_families(kind, None, &mut object)?;
 
-        let mut causes = validate::create_in_any_range(kind, &object, registry.limits());
+        let mut causes = validate::create(kind, &object, registry.limits());
         causes.extend(validate::version(self.kind, None, &object));
         if !causes.is_empty() {
             return Err(Status::invalid(kind, object.name(), causes));
@@ -196,6 +195,10 @@ impl Write<'_> {
         let key = Key::of(&object);
         super::check_scope(kind, &key)?;
         let lease = if options.dry_run { 0 } else { registry.lease_for(kind).await? };
+        let replaced = match Bundled::named(kind, &key.name) {
+            Some(bundled) => bundled.replace_by(registry, &mut object).await?,
+            None => None,
+        };
 
         for _ in 0..ATTEMPTS_MAX {
             // A dry run has no transaction that would detect a stale cached namespace.
@@ -205,7 +208,7 @@ impl Write<'_> {
             let namespace = registry.active_namespace(kind, &object).await?;
             registry.allocate(kind, &mut claims, &mut object).await?;
 
-            let mut change = Change::new(kind, &key, None, Some(&object))
+            let mut change = Change::new(kind, &key, replaced.as_ref(), Some(&object))
                 .by(actor, options.field_manager.as_deref());
             change.lease = lease;
             change.unchanged.extend(namespace);
@@ -217,6 +220,7 @@ impl Write<'_> {
 
             if options.dry_run {
                 return match registry.entry(kind, &key).await {
+                    Ok(_) if replaced.is_some() => Ok(object),
                     Ok(entry) => Err(already_exists(kind, &key, Some(entry))),
                     Err(status) if status.is_not_found() => Ok(object),
                     Err(status) => Err(status),

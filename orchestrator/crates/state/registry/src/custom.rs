@@ -21,7 +21,9 @@ use api::{Key, Kind, Kinds, Object, Status, lifecycle, time};
 
 /// Pause after the store refused.
 const RETRY: Duration = Duration::from_secs(1);
-const API_SERVER: &str = "system:apiserver";
+pub(super) const API_SERVER: &str = "system:apiserver";
+/// The only manager of a definition that [`install`] has stored.
+pub(super) const FIELD_MANAGER: &str = "kube-apiserver";
 
 /// The definitions as they were last seen.
 #[derive(Debug)]
@@ -231,7 +233,7 @@ pub async fn install(registry: &Registry, mut definition: Object) -> Result<(), 
     accept(&mut definition, None, now);
     // Without any manager, the first apply would make one that owns all fields.
     let manager = json!({
-        "manager": "kube-apiserver", "operation": "Update", "subresource": "status",
+        "manager": FIELD_MANAGER, "operation": "Update", "subresource": "status",
         "apiVersion": kind.api_version(), "time": time::seconds(now),
         "fieldsType": "FieldsV1", "fieldsV1": {"f:status": {"f:acceptedNames": {"f:kind": {}}}},
     });
@@ -296,16 +298,7 @@ fn accept(definition: &mut Object, conflict: Option<&Conflict>, now: Timestamp) 
     let names = definition.get("/spec/names").cloned().unwrap_or_default();
     definition.set("/status/acceptedNames", names);
     // An API server of 0.2.0 changes the storage version without recording it.
-    record_storage_version(definition);
-}
-
-/// Adds a definition's storage version to `status.storedVersions`.
-pub(super) fn record_storage_version(definition: &mut Object) {
-    let versions = definition.items("/spec/versions");
-    let storage = versions.iter().find(|version| version["storage"] == true);
-    if let Some(name) = storage.map(|version| version["name"].clone()) {
-        definition.add_item("/status/storedVersions", &name);
-    }
+    custom::record_storage_version(definition);
 }
 
 /// Sets a condition: type, status, reason and message. Its time changes only with its status.

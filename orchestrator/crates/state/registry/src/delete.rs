@@ -3,11 +3,11 @@
 use futures_util::StreamExt;
 
 use super::commit::{Change, Outcome};
+use super::dynamic::configures_hooks;
 use super::options::{Actor, Deleted, ListEnd, ListOptions};
 use super::write::{ATTEMPTS_MAX, Write};
 use super::written::Guess;
 use super::{Attempt, Registry, Subresource, WriteOptions, allocate, codec, convert};
-use api::kinds::ADMISSION_GROUP;
 use api::lifecycle::{self, DeleteOptions, Deletion};
 use api::{Key, Kind, Object, Status};
 use store_client::Entry;
@@ -50,7 +50,7 @@ impl Registry {
         let kind = kind.stored();
 
         // An unreadable policy or webhook stops all other writes, so a plain delete removes it.
-        let ignores_read_error = options.ignore_read_error || kind.group == ADMISSION_GROUP;
+        let ignores_read_error = options.ignore_read_error || configures_hooks(kind);
         for _ in 0..ATTEMPTS_MAX {
             let current = match guess.decode(kind, &entry) {
                 Err(_) if ignores_read_error => placeholder(kind, key, &entry),

@@ -172,11 +172,6 @@ pub fn pod_range_owner(range: api::IpRange) -> String {
     format!("/orchestrator/allocated/pod-ranges/{range}")
 }
 
-/// [`pod_range_owner`] as it was released, for IPv4.
-pub fn pod_range(range: api::Cidr) -> String {
-    pod_range_owner(range.into())
-}
-
 /// The name in the key of either binding.
 pub fn parse_binding(key: &[u8]) -> Option<&str> {
     Some(std::str::from_utf8(key).ok()?.strip_prefix(MACHINES)?.split_once('/')?.1)

@@ -71,10 +71,10 @@ pub use self::options::{
     Actor, Config, Deleted, List, ListEnd, ListOptions, Match, Warnings, WatchOptions, WriteOptions,
 };
 pub use self::protobuf::transcode::WireFormat;
-pub use self::pushed_images::{pod_images, requested_image, set_pushed_image};
+pub use self::pushed_images::{IMAGE_RESOLUTION, is_unstarted};
 pub use self::read::Fetched;
 pub use self::watch::{Event, Watch};
-pub use self::write::{detect_rewrite, fill_type};
+pub use self::write::{Update, Updated, fill_type};
 pub use api::lifecycle::{DeleteOptions, Preconditions, Propagation, Subresource};
 use api::lifecycle::{SUFFIX_ALPHABET, SUFFIX_LENGTH, generated_name, scale};
 use api::validate::Limits;

@@ -1,70 +1,79 @@
 //! Admission of pods that name an image which was pushed to the cluster.
 //!
-//! Such a name is replaced by its full one, with the digest that its tag has now. So no node asks a
-//! public registry for it, whatever its release or runtime, and a pod keeps its image when the tag
-//! moves. A tag that does not exist yet gets the full name too, if its repository has an image.
+//! The pod gets an annotation with the image's full name, and the digest that its tag has now. So
+//! no node asks a public registry for it, and a pod keeps its image when the tag moves. A tag that
+//! does not exist yet gets the full name too, if its repository has an image.
+//!
+//! The annotation decides what a node runs and may read, so no writer's version of it is stored.
+//!
+//! A master or a kubelet that does not know the annotation would take the author's name for that
+//! of a public image. If the cluster has such a master, or the pod such a node, the full name
+//! replaces the one in the spec instead.
 //!
 //! Until the first push a new pod reads nothing: its transaction compares that there was none.
 
-use std::collections::BTreeSet;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use api::kinds::{NAMESPACE, POD, mirror_pod};
+use api::kinds::{NAMESPACE, NODE, POD, mirror_pod};
 use api::{Key, Kind, Object, Status};
 use object_model::image_name::Reference;
-use object_model::image_name::pushed::{self, PUBLIC_NAMESPACE, REGISTRY, RESOLVED_ANNOTATION};
+use object_model::image_name::pushed::{self, PUBLIC_NAMESPACE, REGISTRY};
+use object_model::image_name::resolution::{self, ANNOTATION, NODE_FEATURE, PodImage, pod_images};
 use store_client::{Entry, Range, Txn};
 
 use super::{Registry, Subresource, codec, key};
 
-/// The lists in a pod whose items name images, and where in an item.
-const FIELDS: [(&str, &str); 4] = [
-    ("/spec/containers", "/image"),
-    ("/spec/initContainers", "/image"),
-    ("/spec/ephemeralContainers", "/image"),
-    ("/spec/volumes", "/image/reference"),
-];
+/// The feature of a master that leaves the names of pushed images in a pod's spec.
+pub const IMAGE_RESOLUTION: &str = "image-resolution";
 /// The manifests that are read first, in search of an image.
 const FIRST_MANIFESTS: i64 = 8;
 
-/// The images of a pod's containers and volumes, each with its JSON pointer.
-pub fn pod_images(pod: &Object) -> Vec<(String, &str)> {
-    let mut images = Vec::new();
-    for (list, field) in FIELDS {
-        for (nth, item) in pod.items(list).iter().enumerate() {
-            let image = item.pointer(field).and_then(|image| image.as_str());
-            images.extend(image.map(|image| (format!("{list}/{nth}{field}"), image)));
-        }
-    }
-    images
+/// Whether the container or init container of this name has never run.
+pub fn is_unstarted(pod: &Object, container: &str) -> bool {
+    let is_named = |item: &&serde_json::Value| item["name"] == container;
+    let find = |lists: [&str; 2]| lists.into_iter().flat_map(|list| pod.items(list)).find(is_named);
+    let status = find(["/status/initContainerStatuses", "/status/containerStatuses"]);
+    find(["/spec/initContainers", "/spec/containers"]).is_some()
+        && status.is_none_or(|status| status.get("containerID").is_none())
 }
 
-/// An image of a pod without the digest that admission has added, if it has.
-pub fn requested_image<'a>(pod: &Object, image: &'a str) -> &'a str {
-    match image.split_once('@') {
-        Some((tagged, _)) if is_resolved(pod, image) => tagged,
-        _ => image,
+/// An object as validating admission sees it: a pod has the names that its node pulls. Anyone who
+/// may push can give an image any name, which would pass a policy that allows only some registries.
+pub(super) fn as_pulled<'a>(kind: &Kind, object: &'a Object) -> Cow<'a, Object> {
+    if kind != &*POD || object.annotation(ANNOTATION).is_none() {
+        return Cow::Borrowed(object);
+    }
+    let mut pod = object.clone();
+    move_into_spec(&mut pod);
+    Cow::Owned(pod)
+}
+
+/// Replaces the names in a pod's spec by those in its annotation.
+fn move_into_spec(pod: &mut Object) {
+    let images = pod_images(pod).into_iter().filter(|image| image.resolved != image.written);
+    let changes: Vec<_> = images.map(|image| (image.pointer, image.resolved.to_owned())).collect();
+    for (pointer, full) in changes {
+        resolution::rewrite(pod, &pointer, &full);
+    }
+    resolution::set_annotation(pod, "");
+}
+
+/// Undoes a writer's change of the annotation.
+fn keep_annotation(before: &Object, after: &mut Object) {
+    let text = before.annotation(ANNOTATION);
+    if after.annotation(ANNOTATION) != text {
+        resolution::set_annotation(after, text.unwrap_or_default());
     }
 }
 
-fn is_resolved(pod: &Object, image: &str) -> bool {
-    pod.annotation(RESOLVED_ANNOTATION).is_some_and(|all| all.split(',').any(|one| one == image))
-}
-
-/// Replaces the image at a pointer of [`pod_images`] by a result of [`Registry::pushed_image`].
-pub fn set_pushed_image(pod: &mut Object, pointer: &str, pinned: &str) {
-    *pod.get_mut(pointer).expect("the pod has that image") = pinned.into();
-
-    // Only containers and init containers can be given another image later.
-    let is_mutable = FIELDS[..2].iter().any(|(list, _)| pointer.starts_with(list));
-    let is_from_tag = pinned.split_once('@').is_some_and(|(name, _)| name.contains(':'));
-    if is_mutable && is_from_tag {
-        let images = pod_images(pod).into_iter().map(|(_, image)| image);
-        let resolved =
-            BTreeSet::from_iter(images.filter(|image| *image == pinned || is_resolved(pod, image)));
-        let list = Vec::from_iter(resolved).join(",");
-        pod.set_annotation(RESOLVED_ANNOTATION, &list);
-    }
+/// Whether an update asks to read an unchanged tag again. A push does so by giving a container
+/// that has never run another entry, whose digest is then not trusted.
+fn asks_for_new_build(before: &Object, former: &PodImage<'_>, sent: &PodImage<'_>) -> bool {
+    sent.resolved != sent.written
+        && sent.resolved != former.resolved
+        && is_unstarted(before, &former.key)
 }
 
 /// Whether a manifest's record is that of an image. The entries of an index have their own records.
@@ -85,6 +94,8 @@ impl Registry {
         if kind != &*POD {
             return Ok(true);
         }
+        // A copy of another pod, such as a restored one, brings the annotation of its original.
+        resolution::set_annotation(new, "");
         if !self.shared.has_pushed_images.load(Ordering::Relaxed) {
             return Ok(false);
         }
@@ -104,14 +115,37 @@ impl Registry {
     /// The same for the images that an update changes or adds.
     pub(super) async fn pin_changed_images(
         &self,
-        (kind, subresource): (&Kind, Subresource),
+        kind: &Kind,
+        subresource: Subresource,
         before: &Object,
         after: &mut Object,
     ) -> Result<(), Status> {
-        if subresource == Subresource::Status || kind != &*POD || before.same_at(after, "/spec") {
+        if kind != &*POD {
+            return Ok(());
+        }
+        if subresource != Subresource::Main {
+            keep_annotation(before, after);
+        }
+        if subresource == Subresource::Status
+            || (before.same_at(after, "/spec")
+                && before.annotation(ANNOTATION) == after.annotation(ANNOTATION))
+        {
             return Ok(());
         }
         self.pin_other_images(Some(before), after).await
+    }
+
+    /// Gives a pod that is being bound its images in the form that its node reads.
+    pub(super) async fn pin_images_for_node(
+        &self,
+        before: &Object,
+        bound: &mut Object,
+    ) -> Result<(), Status> {
+        keep_annotation(before, bound);
+        if bound.annotation(ANNOTATION).is_some() && !self.node_reads_annotation(bound).await? {
+            move_into_spec(bound);
+        }
+        Ok(())
     }
 
     #[tasks::boxed]
@@ -122,22 +156,73 @@ impl Registry {
     ) -> Result<(), Status> {
         // Its node runs what its file says.
         if mirror_pod::is_mirror(pod) {
+            resolution::set_annotation(pod, "");
             return Ok(());
         }
+
+        let former_images = before.map(pod_images).unwrap_or_default();
+        let mut entries = BTreeMap::new();
         let mut changes = Vec::new();
-        for (pointer, image) in pod_images(pod) {
-            if before.and_then(|before| before.get(&pointer)).is_none_or(|former| former != image) {
-                let pinned = self.pushed_image(pod.namespace().unwrap_or_default(), image).await?;
-                changes.extend(pinned.map(|pinned| (pointer, pinned)));
+        for image in pod_images(pod) {
+            let is_same =
+                |former: &&PodImage<'_>| former.key == image.key && former.written == image.written;
+            if let Some((before, former)) = before.zip(former_images.iter().find(is_same)) {
+                if former.resolved != former.written {
+                    entries.insert(image.key.clone(), former.resolved.to_owned());
+                }
+                if !asks_for_new_build(before, former, &image) {
+                    continue;
+                }
+            }
+            let namespace = pod.namespace().unwrap_or_default();
+            if let Some(full) = self.pushed_image(namespace, image.written).await? {
+                entries.remove(&image.key);
+                if full != image.written {
+                    changes.push((image.key, image.pointer, full));
+                }
             }
         }
-        for (pointer, pinned) in changes {
-            set_pushed_image(pod, &pointer, &pinned);
+
+        let keeps_spec = changes.is_empty()
+            || (self.node_reads_annotation(pod).await? && self.masters_read_annotation().await?);
+        for (key, pointer, full) in changes {
+            if keeps_spec {
+                entries.insert(key, full);
+            } else {
+                resolution::rewrite(pod, &pointer, &full);
+            }
         }
+        resolution::set_entries(pod, &entries);
         Ok(())
     }
 
-    /// The name that a pod of this namespace gets in the place of `image`, if any.
+    /// Whether the pod's kubelet reads the annotation. A pod without a node is checked when it is
+    /// bound, and a node that has not registered yet may be of any release.
+    #[tasks::boxed]
+    async fn node_reads_annotation(&self, pod: &Object) -> Result<bool, Status> {
+        let name = pod.text("/spec/nodeName").unwrap_or_default();
+        if name.is_empty() {
+            return Ok(true);
+        }
+        match self.lookup(&NODE, &Key::cluster(name)).await {
+            Err(status) if status.is_not_found() => Ok(false),
+            node => Ok(node?.items("/status/declaredFeatures").iter().any(|it| it == NODE_FEATURE)),
+        }
+    }
+
+    /// Whether all masters know the annotation. Any of them may bind the pod, or serve its image.
+    async fn masters_read_annotation(&self) -> Result<bool, Status> {
+        let versions = self.store().range(&Range::prefix(key::MASTER_VERSIONS)).await;
+        let versions = versions.map_err(|error| codec::store_error(&error))?;
+        Ok(versions.entries.iter().all(|record| {
+            let version: serde_json::Value =
+                serde_json::from_slice(&record.value).unwrap_or_default();
+            let features = version["features"].as_array();
+            features.is_some_and(|all| all.iter().any(|feature| feature == IMAGE_RESOLUTION))
+        }))
+    }
+
+    /// The full name of the pushed image that `image` means in this namespace, if any.
     #[tasks::boxed]
     pub async fn pushed_image(
         &self,

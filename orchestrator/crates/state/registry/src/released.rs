@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use serde_json::Value;
 
 use crate::endpoints::service_host;
-use crate::{Registry, Subresource};
+use crate::{Actor, Registry, Subresource, Update, WriteOptions};
+use api::patch::Patch;
 use api::{Key, Kind, Object, Status};
 
 /// The host name and addresses of a Service.
@@ -25,6 +26,20 @@ impl Registry {
         subresource: Subresource,
     ) -> Result<Object, Status> {
         self.get_subresource(kind, key, subresource).await
+    }
+
+    /// Changes an object or subresource by a patch.
+    #[tasks::boxed]
+    pub async fn patch(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &Key,
+        subresource: Subresource,
+        change: &Patch,
+        options: &WriteOptions,
+    ) -> Result<Object, Status> {
+        Ok(self.write(actor, kind, key, subresource, Update::Patch(change), options).await?.object)
     }
 
     /// The former form of [`Registry::destination`].

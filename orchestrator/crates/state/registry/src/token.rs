@@ -22,7 +22,8 @@ pub(super) const AUTOMOUNT_SECONDS: i64 = 3607;
 const EXTENDED_SECONDS: i64 = 365 * 24 * 3600;
 /// How far clocks may differ.
 const LEEWAY_SECONDS: i64 = 60;
-const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
+/// The issuer of the tokens in Secrets.
+pub const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
 const PRIVATE: &str = "kubernetes.io";
 
 /// Why a token is not accepted.
@@ -40,11 +41,6 @@ impl From<&str> for Rejection {
     fn from(why: &str) -> Self {
         Self::Invalid(why.to_owned())
     }
-}
-
-/// Whether a token's issuer is that of service accounts.
-pub fn is_of_account(token: &Jwt<'_>) -> bool {
-    [ISSUER, LEGACY_ISSUER].contains(&token.issuer())
 }
 
 /// On the Secret of a legacy token: the digest of the token that a rotation has replaced. That one

@@ -9,10 +9,11 @@
 //! which it is validated, and the storage version.
 
 use std::borrow::Cow;
-use std::cell::Cell;
 
+use super::builtin_crds::Bundled;
 use super::commit::{Change, Outcome};
 use super::options::{Actor, WriteOptions};
+use super::pushed_images::as_pulled;
 use super::written::Guess;
 use super::{Registry, allocate};
 use api::lifecycle::{self, Subresource};
@@ -27,14 +28,26 @@ use store_client::Entry;
 /// this allows several rounds for each write that can be in flight.
 pub(super) const ATTEMPTS_MAX: usize = 5 * api::limits::WRITES_MAX;
 
-tokio::task_local! {
-    static HAS_STORED: Cell<bool>;
+/// Where the desired object comes from: upstream's `rest.UpdatedObjectInfo`.
+pub enum Update<'a> {
+    /// A whole object, whose type, name and schema the caller has checked. Each attempt asks for it.
+    Replace(&'a mut (dyn FnMut() -> Result<Object, Status> + Send)),
+    /// A patch of the current object.
+    Patch(&'a Patch),
+    /// The configuration of a server-side apply.
+    Apply(&'a Object),
+    /// A component's function, as for [`Registry::modify`].
+    Modify(&'a mut (dyn FnMut(&mut Object) -> Result<(), Status> + Send)),
 }
 
-/// Runs an update, a patch or an apply, and also returns whether it has stored a new version of an
-/// existing object. The resulting object does not show that.
-pub async fn detect_rewrite<T>(write: impl Future<Output = T>) -> (T, bool) {
-    HAS_STORED.scope(Cell::new(false), async { (write.await, HAS_STORED.with(Cell::get)) }).await
+/// The result of an [`Update`].
+#[derive(Debug)]
+pub struct Updated {
+    /// The object or its Scale, in the request's version.
+    pub object: Object,
+    /// Whether the store has a new version of an existing object. A dry run makes none, nor does an
+    /// update that changes nothing.
+    pub is_rewritten: bool,
 }
 
 /// One request to write.
@@ -46,18 +59,6 @@ pub(super) struct Write<'a> {
     pub kind: &'a Kind,
     pub subresource: Subresource,
     pub options: &'a WriteOptions,
-}
-
-type Edit<'a> = &'a mut (dyn FnMut(&Object) -> Result<Object, Status> + Send);
-
-/// Where the desired object comes from.
-enum Source<'a> {
-    /// A client's update or patch.
-    Edit(Edit<'a>),
-    /// A component's function, from [`Registry::modify`].
-    Modify(Edit<'a>),
-    /// A server-side apply.
-    Apply { config: &'a Object, force: bool },
 }
 
 impl Registry {
@@ -114,57 +115,9 @@ impl Registry {
         fill_type(subresource.kind(kind), &mut object)?;
         options.warn(schema::check(subresource.kind(kind), &mut object, options.field_validation)?);
         check_name(key, &object)?;
-        self.update_checked(actor, kind, key, subresource, || Ok(object.clone()), options).await
-    }
 
-    /// [`Self::update_existing`] for an object whose type, name and schema the caller has checked.
-    /// Each attempt gets the object from `sent`.
-    #[doc(hidden)]
-    pub async fn update_checked(
-        &self,
-        actor: &Actor,
-        kind: &Kind,
-        key: &Key,
-        subresource: Subresource,
-        mut sent: impl FnMut() -> Result<Object, Status> + Send,
-        options: &WriteOptions,
-    ) -> Result<Object, Status> {
-        let write = Write { registry: self, actor, kind, subresource, options };
-        write.change(key, Source::Edit(&mut |_| sent())).await
-    }
-
-    /// Changes an object or subresource by a patch.
-    #[tasks::boxed]
-    pub async fn patch(
-        &self,
-        actor: &Actor,
-        kind: &Kind,
-        key: &Key,
-        subresource: Subresource,
-        change: &Patch,
-        options: &WriteOptions,
-    ) -> Result<Object, Status> {
-        let sent = subresource.kind(kind);
-        let mut apply = |current: &Object| {
-            let mut next = patched(sent, current, change)?;
-            if next.name().is_empty() {
-                return Err(Status::missing_name(&key.name));
-            }
-            check_name(key, &next)?;
-            fill_type(sent, &mut next)?;
-            options.warn(check_patched(sent, &mut next, change, options.field_validation)?);
-
-            // A uid is a precondition of an update, but a field like any other in a patch.
-            if subresource != Subresource::Scale && !next.uid().is_empty() {
-                let mut causes = Causes::default();
-                causes.unchanged(current, &next, "/metadata/uid");
-                causes.into_result(kind.hub(), &key.name)?;
-            }
-            Ok(next)
-        };
-
-        let write = Write { registry: self, actor, kind, subresource, options };
-        write.change(key, Source::Edit(&mut apply)).await
+        let update = Update::Replace(&mut || Ok(object.clone()));
+        Ok(self.write(actor, kind, key, subresource, update, options).await?.object)
     }
 
     /// Server-side apply of a configuration to an object or subresource that exists.
@@ -178,9 +131,7 @@ impl Registry {
         config: &Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        check_name(key, config)?;
-        let write = Write { registry: self, actor, kind, subresource, options };
-        write.change(key, Source::Apply { config, force: options.force }).await
+        Ok(self.write(actor, kind, key, subresource, Update::Apply(config), options).await?.object)
     }
 
     /// Changes an object by a function, retrying on conflict. The function sees the whole object;
@@ -194,42 +145,49 @@ impl Registry {
         subresource: Subresource,
         mut change: impl FnMut(&mut Object) -> Result<(), Status> + Send,
     ) -> Result<Object, Status> {
-        let mut edit = |current: &Object| {
-            let mut next = current.clone();
-            change(&mut next)?;
-            Ok(next)
-        };
+        let update = Update::Modify(&mut change);
+        let options = WriteOptions::default();
+        Ok(self.write(actor, kind, key, subresource, update, &options).await?.object)
+    }
 
-        let options = &WriteOptions::default();
+    /// Reads, changes and writes an object that exists, retrying on conflict: upstream's
+    /// `GuaranteedUpdate`.
+    #[doc(hidden)]
+    #[tasks::boxed]
+    pub async fn write<'u>(
+        &self,
+        actor: &Actor,
+        kind: &Kind,
+        key: &'u Key,
+        subresource: Subresource,
+        mut update: Update<'u>,
+        options: &WriteOptions,
+    ) -> Result<Updated, Status> {
+        if let Update::Apply(config) = update {
+            check_name(key, config)?;
+        }
         let write = Write { registry: self, actor, kind, subresource, options };
-        write.change(key, Source::Modify(&mut edit)).await
+
+        // Start from this process's last write, which saves a read, and repeat if that was stale.
+        let (mut guess, entry) = self.guess_entry(kind.stored(), key).await?;
+        let result = write.change_from(key, &mut guess, entry, &mut update).await;
+        let object = result.as_ref().map(|updated| &updated.object);
+        match self.check_guess(kind.stored(), key, &guess, object).await? {
+            Some(current) => write.change_from(key, &mut guess, current, &mut update).await,
+            None => result,
+        }
     }
 }
 
 impl Write<'_> {
-    /// Reads, changes and writes, retrying on conflict: upstream's `GuaranteedUpdate`.
-    #[tasks::boxed]
-    async fn change<'s>(&self, key: &'s Key, mut source: Source<'s>) -> Result<Object, Status> {
-        let registry = self.registry;
-        let kind = self.kind.stored();
-
-        // Start from this process's last write, which saves a read, and repeat if that was stale.
-        let (mut guess, entry) = registry.guess_entry(kind, key).await?;
-        let result = self.change_from(key, &mut guess, entry, &mut source).await;
-        match registry.check_guess(kind, key, &guess, result.as_ref()).await? {
-            Some(current) => self.change_from(key, &mut guess, current, &mut source).await,
-            None => result,
-        }
-    }
-
-    /// The loop of [`Self::change`], whose first round takes `entry` for the stored object.
+    /// The loop of [`Registry::write`], whose first round takes `entry` for the stored object.
     async fn change_from(
         &self,
         key: &Key,
         guess: &mut Guess,
         mut entry: Entry,
-        source: &mut Source<'_>,
-    ) -> Result<Object, Status> {
+        update: &mut Update<'_>,
+    ) -> Result<Updated, Status> {
         let Self { registry, actor, subresource, .. } = *self;
         let hub = self.kind.hub();
         let kind = self.kind.stored();
@@ -245,24 +203,27 @@ impl Write<'_> {
             };
             let current = converted.as_ref().unwrap_or(&stored);
 
-            if kind == &*api::kinds::POD
-                && actor.node().is_some_and(|node| current.text("/spec/nodeName") != Some(node))
+            if let Some(node) = actor.node()
+                && hub.update_strategy().is_hidden_from_node(current, node)
             {
-                // A node's write to another node's pod is refused before its patch runs, whose
-                // errors can quote any field of the pod.
+                // Admission refuses the write before its patch runs, whose errors can quote any
+                // field of the object.
                 Box::pin(self.validate_admission(Some(current), current)).await?;
             }
 
-            let mut next = self.next(current, source).await?;
-            if matches!(source, Source::Modify(_)) && next == *current {
+            let mut next = self.next(key, current, update).await?;
+            if matches!(update, Update::Modify(_)) && next == *current {
                 // A component that changes nothing makes no request, so no webhook is called.
-                return self.as_sent(&next).await;
+                return Ok(Updated { object: self.as_sent(&next).await?, is_rewritten: false });
             }
 
             Box::pin(self.mutate(key, current, &mut next)).await?;
-            registry.pin_changed_images((hub, subresource), current, &mut next).await?;
-            if hub == &*api::kinds::SERVICE && subresource == Subresource::Main {
-                registry.assign_families(Some(current), &mut next)?;
+            registry.pin_changed_images(hub, subresource, current, &mut next).await?;
+            if subresource == Subresource::Main {
+                registry.assign_families(hub, Some(current), &mut next)?;
+                if let Some(bundled) = Bundled::named(hub, &key.name) {
+                    bundled.forget_stored_versions(registry, current, &mut next).await?;
+                }
             }
             Managers::ignore_times(current, &mut next);
 
@@ -272,15 +233,14 @@ impl Write<'_> {
 
             let next = registry.convert(hub, kind, next).await?;
             match self.replace(key, &stored, next).await? {
-                Written::Done(object) => {
+                Written::Done(Updated { object, is_rewritten }) => {
                     logging::debug!(kind = kind.kind, %key, part = ?subresource, user = actor.user, "written");
                     registry.shared.last_written.keep_decoded(&entry, stored, &object);
-                    let object = registry.present(self.kind, object).await?;
-                    return Ok(if subresource == Subresource::Scale {
-                        lifecycle::scale(hub, &object)
-                    } else {
-                        object
-                    });
+                    let mut object = registry.present(self.kind, object).await?;
+                    if subresource == Subresource::Scale {
+                        object = lifecycle::scale(hub, &object);
+                    }
+                    return Ok(Updated { object, is_rewritten });
                 }
                 Written::Conflict(Some(newer)) => entry = newer,
                 Written::Conflict(None) => return Err(Status::not_found(kind, &key.name)),
@@ -291,19 +251,27 @@ impl Write<'_> {
     }
 
     /// The updated object, with its `managedFields`.
-    async fn next(&self, current: &Object, source: &mut Source<'_>) -> Result<Object, Status> {
+    async fn next(
+        &self,
+        key: &Key,
+        current: &Object,
+        update: &mut Update<'_>,
+    ) -> Result<Object, Status> {
         let Self { registry, kind, subresource, .. } = *self;
         let hub = self.kind.hub();
         let live = registry.converted(hub, kind, current).await?;
 
         // `applied` is set for an apply, which has worked out the new `managedFields` itself.
-        let (desired, applied) = match source {
-            Source::Edit(edit) | Source::Modify(edit) if subresource == Subresource::Scale => {
-                (edit(&lifecycle::scale(hub, &live))?, None)
+        let (desired, applied) = match update {
+            Update::Replace(sent) => (sent()?, None),
+            Update::Patch(patch) => (self.patch(key, &self.scale_or_whole(&live), patch)?, None),
+            Update::Modify(change) => {
+                let mut desired = self.scale_or_whole(&live).into_owned();
+                change(&mut desired)?;
+                (desired, None)
             }
-            Source::Edit(edit) | Source::Modify(edit) => (edit(&live)?, None),
-            Source::Apply { config, force } => {
-                let mut whole = self.apply(Some(&live), config, *force).await?;
+            Update::Apply(config) => {
+                let mut whole = self.apply(Some(&live), config, self.options.force).await?;
                 let managers = whole.remove(MANAGED_FIELDS);
                 let desired = if subresource == Subresource::Scale {
                     lifecycle::scale(hub, &whole)
@@ -316,7 +284,7 @@ impl Write<'_> {
         check_preconditions(hub, subresource, current, &desired)?;
 
         let mut desired = self.normalize_sent(desired);
-        if subresource == Subresource::Main && !matches!(source, Source::Modify(_)) {
+        if subresource == Subresource::Main && !matches!(update, Update::Modify(_)) {
             super::admission::complete_update(self.registry, hub, current, &mut desired);
         }
         let mut next = self.merge(current, desired);
@@ -331,6 +299,35 @@ impl Write<'_> {
                 self.track_update(&live, &mut written).await;
                 next.copy(&written, MANAGED_FIELDS);
             }
+        }
+        Ok(next)
+    }
+
+    /// The object that a patch or a function changes.
+    fn scale_or_whole<'o>(&self, object: &'o Object) -> Cow<'o, Object> {
+        match self.subresource {
+            Subresource::Scale => Cow::Owned(lifecycle::scale(self.kind.hub(), object)),
+            _ => Cow::Borrowed(object),
+        }
+    }
+
+    /// Applies a patch, and checks the type, name and schema of the result.
+    fn patch(&self, key: &Key, current: &Object, patch: &Patch) -> Result<Object, Status> {
+        let Self { kind, subresource, options, .. } = *self;
+        let sent = subresource.kind(kind);
+        let mut next = patched(sent, current, patch)?;
+        if next.name().is_empty() {
+            return Err(Status::missing_name(&key.name));
+        }
+        check_name(key, &next)?;
+        fill_type(sent, &mut next)?;
+        options.warn(check_patched(sent, &mut next, patch, options.field_validation)?);
+
+        // A uid is a precondition of an update, but a field like any other in a patch.
+        if subresource != Subresource::Scale && !next.uid().is_empty() {
+            let mut causes = Causes::default();
+            causes.unchanged(current, &next, "/metadata/uid");
+            causes.into_result(kind.hub(), &key.name)?;
         }
         Ok(next)
     }
@@ -382,10 +379,11 @@ impl Write<'_> {
         };
 
         let old = match old {
-            Some(old) => Some(self.as_sent(old).await?),
+            Some(old) => Some(self.as_sent(&as_pulled(self.kind, old)).await?),
             None => None,
         };
-        admission.validate(old.as_ref(), Some(&self.as_sent(new).await?)).await
+        let new = self.as_sent(&as_pulled(self.kind, new)).await?;
+        admission.validate(old.as_ref(), Some(&new)).await
     }
 
     /// Merges the fields that may be written into the current object. Both are normalized.
@@ -405,9 +403,8 @@ impl Write<'_> {
         }
 
         let mut next = lifecycle::merge(kind, self.subresource, current, desired);
-        if self.subresource == Subresource::Main && kind == &*api::kinds::CUSTOM_RESOURCE_DEFINITION
-        {
-            super::custom::record_storage_version(&mut next);
+        if self.subresource == Subresource::Main {
+            kind.update_strategy().finish_update(&mut next);
         }
         next
     }
@@ -418,7 +415,7 @@ impl Write<'_> {
         let kind = self.kind.hub();
         let limits = registry.limits();
         let mut causes =
-            validate::update_and_warn(kind, subresource, current, next, limits, &options.warnings);
+            validate::update(kind, subresource, current, next, limits, &options.warnings);
         causes.extend(validate::version(self.kind, Some(current), next));
         if !causes.is_empty() {
             return Err(match subresource {
@@ -472,7 +469,7 @@ impl Write<'_> {
             change.release.extend(allocate::held(kind, current));
         }
         if self.options.dry_run {
-            return Ok(Written::Done(next));
+            return Ok(Written::Done(Updated { object: next, is_rewritten: false }));
         }
 
         if !is_deleted {
@@ -480,12 +477,10 @@ impl Write<'_> {
         }
         Ok(match registry.commit_fitting(change).await? {
             (Outcome::Done(revision), smaller) => {
-                if current.resource_version() != Some(revision) {
-                    let _ = HAS_STORED.try_with(|has_stored| has_stored.set(true));
-                }
-                let mut next = smaller.unwrap_or(next);
-                next.set_resource_version(revision);
-                Written::Done(next)
+                let is_rewritten = current.resource_version() != Some(revision);
+                let mut object = smaller.unwrap_or(next);
+                object.set_resource_version(revision);
+                Written::Done(Updated { object, is_rewritten })
             }
             (Outcome::Changed(newer), _) => Written::Conflict(newer),
             // Another writer took an address or a port that was free: the next round allocates
@@ -497,7 +492,7 @@ impl Write<'_> {
 
 /// The outcome of [`Write::replace`].
 enum Written {
-    Done(Object),
+    Done(Updated),
     /// Another writer came first; this is the current entry.
     Conflict(Option<Entry>),
 }

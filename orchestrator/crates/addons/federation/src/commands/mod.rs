@@ -66,7 +66,8 @@ impl Command {
 /// The cluster that a command is for.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Target {
-    /// [default: the files in $KUBECONFIG, ~/.kube/config, or that of the systemd service]
+    /// The kubeconfig [default: the files in $KUBECONFIG, ~/.kube/config, or that of the systemd
+    /// service]
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
     /// A context of the kubeconfig [default: the current one; orchestrator-hub if that is no hub

@@ -172,7 +172,11 @@ mod tests {
 
     #[test]
     fn the_cause_is_that_of_a_failing_pod_and_a_start_is_none() {
-        let state = |phase: &str, state: Value| json!({"phase": phase, "containerStatuses": [{"name": "c", "state": state}]});
+        let state = |phase: &str, state: Value| {
+            json!({
+                "phase": phase, "containerStatuses": [{"name": "c", "state": state}],
+            })
+        };
         let ready = pod("old", 0, &json!({"conditions": [{"type": "Ready", "status": "True"}]}));
         let starting = pod("starting", 1, &json!({}));
         let absent = json!({"waiting": {"reason": "ErrImageNeverPull", "message": "no image"}});

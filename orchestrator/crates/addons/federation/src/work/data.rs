@@ -81,8 +81,19 @@ mod tests {
 
     #[test]
     fn an_operators_finalizer_and_when_deleted_are_risks() {
-        let with = |kind: &str, finalizer: &str| json!({"kind": kind, "metadata": {"finalizers": [finalizer]}});
-        let set = |policy: &str| json!({"spec": {"volumeClaimTemplates": [{}], "persistentVolumeClaimRetentionPolicy": {"whenDeleted": policy}}});
+        let with = |kind: &str, finalizer: &str| {
+            json!({
+                "kind": kind, "metadata": {"finalizers": [finalizer]},
+            })
+        };
+        let set = |policy: &str| {
+            json!({
+                "spec": {
+                    "volumeClaimTemplates": [{}],
+                    "persistentVolumeClaimRetentionPolicy": {"whenDeleted": policy},
+                },
+            })
+        };
         for (copy, expected) in [
             (with("Secret", "example.com/drop-database"), true),
             (with("Pod", "batch.kubernetes.io/job-tracking"), false),

@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 use api::kinds::SECRET;
 use controller_runtime::Context;
 use controller_runtime::view::Meta;
+use reverse_proxy::Answers;
 use tokio::sync::watch;
 
 use crate::acme::secrets::{CHALLENGES, ledger_of};
-
-/// For a host and a token, the body of `http://HOST/.well-known/acme-challenge/TOKEN`.
-pub(crate) type Answers = BTreeMap<(String, String), String>;
 
 /// The answers in the ledgers, for as long as the context's caches run.
 pub(crate) fn follow_challenges(context: &Context) -> watch::Receiver<Answers> {

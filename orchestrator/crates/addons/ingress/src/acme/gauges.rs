@@ -38,13 +38,11 @@ impl Collect for Gauges {
                 let labels = [("secret_namespace", namespace.as_str()), ("secret", secret)];
                 page.sample(
                     "orchestrator_certificate_renewal_timestamp_seconds",
-                    "Time at which a certificate is due for renewal",
                     &labels,
                     *renewal as f64,
                 );
                 page.sample(
                     "orchestrator_certificate_expiration_timestamp_seconds",
-                    "Time at which a certificate expires",
                     &labels,
                     *expiration as f64,
                 );

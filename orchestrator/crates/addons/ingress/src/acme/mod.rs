@@ -32,7 +32,7 @@ use std::convert::Infallible;
 use master_runtime::Context;
 use sha2::{Digest as _, Sha256};
 
-pub(crate) use self::challenges::{Answers, follow_challenges};
+pub(crate) use self::challenges::follow_challenges;
 pub(crate) use self::status::{withdraw, withdraw_with_retries};
 use crate::host_owners::Owners;
 

@@ -25,11 +25,11 @@ use api::{HasFamily as _, IpRanges};
 use controller_runtime::Controller as _;
 use master_runtime::Context;
 use publish::Publisher;
+use reverse_proxy::is_routable;
 use serve::Server;
 use slices::Slices;
 
-use crate::backends::is_routable;
-use crate::router::{Hold, Router};
+use crate::router::{Hold, Router, is_restarting};
 
 /// The `controllerName` of its GatewayClasses.
 const CONTROLLER: &str = "orchestrator.local/gateway";
@@ -44,6 +44,8 @@ pub(crate) struct Config {
     pub(crate) node_name: String,
     /// Where the nodes reach the sockets of Gateways: at most one address of each family.
     pub(crate) addresses: Vec<IpAddr>,
+    /// Whether those are on the pod network.
+    pub(crate) is_on_pod_network: bool,
     /// The ports of Ingresses for HTTP and for HTTPS.
     pub(crate) shared_ports: [u16; 2],
 }
@@ -59,9 +61,16 @@ impl Config {
         let is_usable = |address: &IpAddr| {
             service_cidr.get(address.family()).is_some() && is_routable(*address)
         };
+        let mut addresses: Vec<_> = proxy.advertise.iter().filter(is_usable).collect();
+        if let Some(others) = proxy.pod_network_addresses
+            && !addresses.is_empty()
+        {
+            addresses = others.iter().filter(is_usable).collect();
+        }
         Some(Self {
             node_name: proxy.node_name.clone()?,
-            addresses: proxy.advertise.iter().filter(is_usable).collect(),
+            addresses,
+            is_on_pod_network: proxy.pod_network_addresses.is_some(),
             shared_ports: [proxy.http_port, proxy.https_port],
         })
     }
@@ -88,7 +97,7 @@ pub(crate) async fn run(
         .lead(Publisher::NAME, |term| Box::pin(Publisher::run(&context, &shared, &slices, term)));
     let announcing = async {
         slices.run(&api, stop.clone()).await;
-        if !crate::is_restarting() {
+        if !is_restarting() {
             // After a failure, the elected master does it for this one.
             let _ = tokio::time::timeout(LEAVE_TIMEOUT, slices.leave(&api)).await;
         }

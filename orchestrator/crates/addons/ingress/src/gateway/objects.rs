@@ -8,9 +8,9 @@ use serde_json::Value;
 use api::validate::error::list;
 use api::{Key, Kind, Kinds, Object};
 use registry::builtin_crds::GATEWAY_API;
+use reverse_proxy::model::RouteKind;
 
 use crate::host_owners::{Claim, Claimant, Sharing, Usage};
-use crate::model::RouteKind;
 
 pub(crate) const GROUP: &str = "gateway.networking.k8s.io";
 

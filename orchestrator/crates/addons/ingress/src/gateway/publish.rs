@@ -18,6 +18,7 @@ use controller_runtime::view::{Service, cluster_ips};
 use controller_runtime::{Cache, Controller, Describe, Error, Next, WorkQueue, controller};
 use master_runtime::{Api, Context};
 use registry::Subresource;
+use reverse_proxy::Scheme;
 
 use crate::addresses::Addresses;
 use crate::gateway::objects::{Id, ObjectKind, Version};
@@ -27,7 +28,6 @@ use crate::gateway::plan::{
 use crate::gateway::serve::Shared;
 use crate::gateway::slices::{self, Slices};
 use crate::gateway::{CLASS, CONTROLLER};
-use crate::model::Scheme;
 
 /// How long a status waits for ports that are being opened, so that it shows no passing address.
 const OPENING: Duration = Duration::from_secs(2);

@@ -18,6 +18,7 @@ use controller_runtime::key_index::KeyIndex;
 use controller_runtime::reflector::Update;
 use controller_runtime::view::Ingress;
 use master_runtime::Context;
+use reverse_proxy::Scheme;
 
 use crate::claims::routed_hosts;
 use crate::classes::Classified;
@@ -28,7 +29,6 @@ use crate::gateway::publish::Item;
 use crate::gateway::slices::Slices;
 use crate::gateway::sockets::Sockets;
 use crate::host_owners::Source;
-use crate::model::Scheme;
 use crate::router::Router;
 
 /// Routes that are compiled before other tasks get their turn, and updates that are taken together.
@@ -100,7 +100,7 @@ impl<'a> Server<'a> {
                 plan: Mutex::new(Plan::new(cluster)),
                 publisher: Mutex::default(),
             }),
-            sockets: Sockets::new(router.clone(), config, slices),
+            sockets: Sockets::new(router.proxy.clone(), config, slices),
             router,
             updates: updates.ready_chunks(BATCH),
         }
@@ -171,7 +171,7 @@ impl<'a> Server<'a> {
             }
         };
 
-        let mut set_route = |origin: &_, route| self.router.set_route(origin, route);
+        let mut set_route = |origin: &_, route| self.router.proxy.set_route(origin, route);
         while self.shared.plan.lock().compile_routes(BATCH, &mut set_route) {
             tokio::task::yield_now().await;
         }

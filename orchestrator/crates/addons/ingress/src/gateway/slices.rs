@@ -30,6 +30,7 @@ const MANAGED_BY: (&str, &str) =
 pub(crate) struct Slices {
     node: String,
     addresses: Vec<IpAddr>,
+    is_on_pod_network: bool,
     services: Cache<Service>,
     slices: Cache<EndpointSlice>,
     nodes: Cache<Node>,
@@ -64,6 +65,7 @@ impl Slices {
         Self {
             node: config.node_name.clone(),
             addresses: config.addresses.clone(),
+            is_on_pod_network: config.is_on_pod_network,
             by_gateway: KeyIndex::of(&services, |service| gateway_of(service).map(|(key, _)| key)),
             services,
             slices: context.caches.get(),
@@ -169,19 +171,49 @@ impl Slices {
     /// long before its Node is not ready. That tells nothing if API servers have other addresses.
     fn is_up(&self, node: &str, address: &str, peers: &[Arc<EndpointSlice>]) -> Option<bool> {
         let node = self.nodes.get(&Key::cluster(node))?;
-        let api = self.slices.get(&api_slice());
-        let serves_api = |address: &str| {
-            api.iter()
-                .flat_map(|slice| slice.endpoints.iter())
-                .any(|server| server.address() == address)
+        let serves_api = |address: &str| self.serves_api(address);
+        // Sockets may be on the pod network, while the API is at the Node's own address.
+        let node_serves_api = |name: &str| {
+            let own = self.nodes.get(&Key::cluster(name));
+            let own = own.as_deref().and_then(exposure::addresses_of);
+            own.is_some_and(|own| own.iter().any(|address| serves_api(&address.to_string())))
         };
         let peers = peers.iter().flat_map(|slice| slice.endpoints.iter());
-        let serving = Vec::from_iter(peers.filter(|peer| serves_api(peer.address())));
+        let serving: Vec<_> = peers
+            .filter(|peer| serves_api(peer.address()) || node_serves_api(peer.node_name))
+            .collect();
 
         // The API's endpoints have one family, so a master's second slice follows its first.
-        let is_serving =
-            serves_api(address) || serving.iter().any(|peer| peer.node_name == node.meta.name);
+        let is_serving = serves_api(address)
+            || node_serves_api(&node.meta.name)
+            || serving.iter().any(|peer| peer.node_name == node.meta.name);
         Some(is_serving || serving.is_empty() && exposure::is_ready(&node))
+    }
+
+    fn serves_api(&self, address: &str) -> bool {
+        let api = self.slices.get(&api_slice());
+        api.is_some_and(|api| api.endpoints.iter().any(|server| server.address() == address))
+    }
+
+    /// The addresses of this master's slice, each with whether it is ready.
+    ///
+    /// A master of 0.3.0 takes another for dead unless that one's slice has an API server's address.
+    /// So while there is one, a slice on the pod network names the Node's own address too.
+    fn endpoints(&self, address: IpAddr, peers: &[Arc<EndpointSlice>]) -> Vec<(String, bool)> {
+        let mut masters = peers.iter().filter_map(|slice| slice.endpoints.iter().next());
+        let has_old_master =
+            masters.any(|peer| peer.node_name != self.node && self.serves_api(peer.address()));
+        let node = self.nodes.get(&Key::cluster(&self.node));
+        let own = node.as_deref().and_then(exposure::addresses_of);
+
+        let mut endpoints = vec![(address.to_string(), true)];
+        if self.is_on_pod_network
+            && has_old_master
+            && let Some(own) = own.and_then(|own| own.get(address.family()))
+        {
+            endpoints.push((own.to_string(), false));
+        }
+        endpoints
     }
 
     /// The slices that the masters have written for a Service.
@@ -207,10 +239,11 @@ impl Slices {
     ) -> Result<(), Error> {
         let key = service.meta.key();
         let family = address.family();
-        let address = address.to_string();
-        if self.is_up(&self.node, &address, &self.of(&key)) != Some(true) {
+        let peers = self.of(&key);
+        if self.is_up(&self.node, &address.to_string(), &peers) != Some(true) {
             return Ok(());
         }
+        let endpoints = self.endpoints(address, &peers);
 
         let write = |slice: &mut Object| {
             slice.set_label(SERVICE_NAME_LABEL, &key.name);
@@ -221,16 +254,20 @@ impl Slices {
             });
             slice.set("/metadata/ownerReferences", vec![owner]);
             slice.set("/addressType", family.name());
-            let endpoint = json!({
-                "addresses": [address], "nodeName": self.node, "conditions": {"ready": true},
-            });
-            slice.set("/endpoints", vec![endpoint]);
+            let endpoint = |(address, ready): &(String, bool)| {
+                let conditions = match ready {
+                    true => json!({"ready": true}),
+                    false => json!({"ready": false, "serving": false}),
+                };
+                json!({"addresses": [address], "nodeName": self.node, "conditions": conditions})
+            };
+            slice.set("/endpoints", endpoints.iter().map(endpoint).collect::<Vec<_>>());
             slice.set("/ports", ports.to_vec());
         };
 
         let name = self.key(&key, family);
         match self.slices.get(&name) {
-            Some(slice) if is_current(&slice, service, &address, ports) => Ok(()),
+            Some(slice) if is_current(&slice, service, &endpoints, ports) => Ok(()),
             Some(slice) => api.update(&*slice, Subresource::Main, write).await,
             None => {
                 let mut slice = Object::new(&ENDPOINT_SLICE, &name);
@@ -241,12 +278,16 @@ impl Slices {
     }
 }
 
-fn is_current(slice: &EndpointSlice, service: &Service, address: &str, ports: &[Value]) -> bool {
-    let endpoints =
-        Vec::from_iter(slice.endpoints.iter().map(|one| (one.address(), one.conditions.ready)));
+fn is_current(
+    slice: &EndpointSlice,
+    service: &Service,
+    endpoints: &[(String, bool)],
+    ports: &[Value],
+) -> bool {
+    let stored = slice.endpoints.iter().map(|one| (one.address(), one.conditions.ready));
     slice.meta.is_controlled_by(&service.meta.uid)
         && slice.ports == ports
-        && endpoints == [(address, true)]
+        && stored.eq(endpoints.iter().map(|(address, ready)| (address.as_str(), *ready)))
 }
 
 impl Controller<Api> for Slices {

@@ -10,18 +10,18 @@ use api::kinds::POD;
 use controller_runtime::backend::{Record, Scope};
 use controller_runtime::view::Pod;
 use master_runtime::Context;
+use reverse_proxy::Proxy;
+use reverse_proxy::model::Listener;
 
 use crate::gateway::Config;
 use crate::gateway::plan::{Gateway, PORTS_MAX, Plan, Port, digest};
 use crate::gateway::slices::Slices;
-use crate::model::Listener;
-use crate::router::Router;
 
 /// A fixed range, which a firewall can open. It lies below the node ports.
 const RANGE: Range<u16> = 29_000..29_000 + PORTS_MAX;
 
 pub(crate) struct Sockets<'a> {
-    router: Router,
+    proxy: Proxy,
     /// A port has the same number at each of them.
     addresses: Vec<IpAddr>,
     node_name: String,
@@ -34,9 +34,9 @@ pub(crate) struct Sockets<'a> {
 }
 
 impl<'a> Sockets<'a> {
-    pub(crate) fn new(router: Router, config: &Config, slices: &'a Slices) -> Self {
+    pub(crate) fn new(proxy: Proxy, config: &Config, slices: &'a Slices) -> Self {
         Self {
-            router,
+            proxy,
             addresses: config.addresses.clone(),
             node_name: config.node_name.clone(),
             host_ports: BTreeSet::new(),
@@ -132,22 +132,15 @@ impl<'a> Sockets<'a> {
     }
 
     fn listen_at(&self, name: &str, port: u16, listeners: &[Listener]) -> io::Result<()> {
-        for (nth, &address) in self.addresses.iter().enumerate() {
+        for &address in &self.addresses {
             let socket = socket_name(name, address);
-            match self.router.listen(&socket, (address, port).into(), listeners.to_vec()) {
-                Ok(_) => {}
-                // An address from a router advertisement may expire. The first family goes on.
-                Err(error) if nth > 0 && error.kind() == io::ErrorKind::AddrNotAvailable => {
-                    logging::warn!(%error, socket = %socket, "cannot listen");
-                }
-                Err(error) => return Err(error),
-            }
+            self.proxy.listen(&socket, (address, port).into(), listeners.to_vec())?;
         }
         Ok(())
     }
 
     fn close(&self, name: &str) {
-        self.addresses.iter().for_each(|address| self.router.close(&socket_name(name, *address)));
+        self.addresses.iter().for_each(|address| self.proxy.close(&socket_name(name, *address)));
     }
 }
 

@@ -1,21 +1,15 @@
-//! An object's claim to a host name, and the keys under which names are looked up. Pure.
+//! An object's claim to a host name. Pure.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub(crate) use api::hosts::SHARE;
+use api::hosts::SHARE;
+use reverse_proxy::{Namespaces, host_key};
 
 /// Admits namespaces like [`SHARE`], but does not end inherited use.
 const ACME_SHARE: &str = "orchestrator.local/acme-share-with";
 /// These two bound what an annotation adds to a record.
 pub(crate) const SHARED_MAX: usize = 32;
 const NAMESPACE_BYTES_MAX: usize = 63;
-/// The longest name in the DNS.
-const NAME_BYTES_MAX: usize = 253;
-/// Ends every [`certificate_key`]. No host name has a slash.
-pub(super) const CERTIFICATE_SUFFIX: &str = "/tls";
-
-pub(crate) type Namespaces = BTreeSet<String>;
 
 /// An object names a host. Claims sort by host, and then by their precedence for a free host.
 #[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,17 +39,6 @@ pub(crate) enum Usage {
     /// It names the host without being served, as after a mistake in its class or its Gateway.
     /// It keeps a name of its namespace, but acquires no free one.
     Detached,
-}
-
-/// What a namespace asks to do with a host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Right {
-    /// To serve it by a route on the listener of an admitted namespace.
-    Attach,
-    /// To serve it by any object, and to renew a certificate for it.
-    Serve,
-    /// To get a first certificate for it.
-    Certify,
 }
 
 /// An Ingress, a Gateway, a ListenerSet or a route.
@@ -116,21 +99,4 @@ fn parse_list(list: &str) -> Namespaces {
     let names = list.split(',').map(str::trim);
     let valid = names.filter(|name| (1..=NAMESPACE_BYTES_MAX).contains(&name.len()));
     valid.take(SHARED_MAX).map(str::to_owned).collect()
-}
-
-/// A wildcard is keyed without its `*`. So of two keys that cover a host, the longer is the more
-/// specific.
-pub(crate) fn host_key(host: &str) -> &str {
-    host.trim_start_matches('*')
-}
-
-/// The key whose owner supplies other namespaces with the certificate for a host or a wildcard.
-pub(crate) fn certificate_key(host: &str) -> String {
-    format!("{}{CERTIFICATE_SUFFIX}", host_key(host))
-}
-
-/// The keys of a host, of all wildcards that cover it, and of any host: the most specific first.
-pub(crate) fn covering_keys(host: &str) -> impl Iterator<Item = &str> {
-    let wildcards = host.match_indices('.').map(|(dot, _)| &host[dot..]);
-    [host].into_iter().chain(wildcards).filter(|key| key.len() <= NAME_BYTES_MAX).chain([""])
 }

@@ -18,18 +18,15 @@ mod store;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
+use reverse_proxy::{HostOwners, RecordSource, Records, Right};
 use tokio::sync::watch;
 
-pub(crate) use self::claim::certificate_key;
-pub(crate) use self::claim::{
-    Claim, Claimant, Right, SHARE, Sharing, Usage, covering_keys, host_key,
-};
+pub(crate) use self::claim::{Claim, Claimant, Sharing, Usage};
 use self::plan::Plan;
 #[cfg(test)]
 pub(crate) use self::plan::RELEASE_SECONDS;
 pub(crate) use self::plan::Source;
-pub(crate) use self::record::Access;
 pub(crate) use self::store::run;
 
 type Subscriber = Box<dyn Fn(&str) + Send + Sync>;
@@ -45,10 +42,16 @@ struct Inner {
     settled: watch::Sender<()>,
 }
 
+impl RecordSource for Inner {
+    fn records(&self) -> MappedRwLockReadGuard<'_, Records> {
+        RwLockReadGuard::map(self.plan.read(), |plan| &plan.records)
+    }
+}
+
 impl Owners {
-    /// Which namespaces may answer a request for this host.
-    pub(crate) fn access(&self, host: &str) -> Access {
-        self.0.plan.read().access(host)
+    /// The decisions, as the proxy reads them for each request.
+    pub(crate) fn for_proxy(&self) -> HostOwners {
+        HostOwners(self.0.clone())
     }
 
     /// Why a namespace may not serve a name or a wildcard, with the remedy.
@@ -58,17 +61,18 @@ impl Owners {
 
     /// Why a namespace lacks a right to a name or a wildcard, with the remedy.
     pub(crate) fn refusal_of(&self, right: Right, host: &str, namespace: &str) -> Option<String> {
-        self.0.plan.read().refusal(right, host, namespace)
+        self.0.records().refusal(right, host, namespace)
     }
 
     /// The namespace that owns this very name or wildcard.
     pub(crate) fn owner(&self, host: &str) -> Option<String> {
-        self.0.plan.read().owner(host).map(str::to_owned)
+        self.0.records().owner(host).map(str::to_owned)
     }
 
     /// The namespaces whose Gateways give a reserved name to a route of `namespace`.
+    #[cfg(test)]
     pub(crate) fn inviters(&self, host: &str, namespace: &str) -> Vec<String> {
-        self.0.plan.read().inviters(host_key(host), namespace).unwrap_or_default()
+        self.0.records().inviters(reverse_proxy::host_key(host), namespace).unwrap_or_default()
     }
 
     /// Replaces the claims of an object. They take effect with [`Self::settle`].
@@ -98,7 +102,7 @@ impl Owners {
         !changed.is_empty()
     }
 
-    /// Calls `subscriber` with the [`host_key`] of each host for which a claimant's
+    /// Calls `subscriber` with the [`reverse_proxy::host_key`] of each host for which a claimant's
     /// [`Self::refusal`] may have changed.
     pub(crate) fn subscribe(&self, subscriber: impl Fn(&str) + Send + Sync + 'static) {
         self.0.subscribers.lock().push(Box::new(subscriber));

@@ -40,7 +40,6 @@ impl Collect for Gauges {
                 findings.iter().filter(|it| it.subject == subject && it.health == Health::Problem);
             page.sample(
                 "orchestrator_backup_problems",
-                "Backups that fail or are overdue, as `orchestrator status` lists them",
                 &[("subject", subject.name())],
                 problems.count() as f64,
             );
@@ -60,12 +59,10 @@ impl Collect for Gauges {
                 ("persistentvolumeclaim", &*claim.name),
                 ("persistentvolume", &*volume.meta.name),
             ];
-            let help = "1 if the last backup of a volume has failed";
-            page.sample("orchestrator_volume_backup_failed", help, &labels, f64::from(has_failed));
+            page.sample("orchestrator_volume_backup_failed", &labels, f64::from(has_failed));
             if let Some(last) = last {
                 page.sample(
                     "orchestrator_volume_backup_last_success_timestamp_seconds",
-                    "Time of the newest version of a volume",
                     &labels,
                     last.as_second() as f64,
                 );

@@ -1,6 +1,7 @@
 //! Opens the cluster's timeline in a place, and keeps its heartbeat going.
 
 use std::convert::Infallible;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -40,13 +41,25 @@ pub struct KnownPlace {
 
 impl KnownPlace {
     /// Reads the record; `None` unless `up` on this data directory last wrote to the place at
-    /// `url`.
+    /// `url`. A reader of backups can do without a damaged record; [`Backups::open`] refuses it.
     pub fn at(data_dir: &Path, url: &str) -> Option<Self> {
-        Self::read(data_dir).filter(|known| known.url == url)
+        Self::read(data_dir).ok()?.filter(|known| known.url == url)
     }
 
-    fn read(data_dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(data_dir.join(FILE)).ok()?).ok()
+    /// Only this record tells a clone from its original, and an unmounted disk from a new folder.
+    fn read(data_dir: &Path) -> Result<Option<Self>, Refused> {
+        let path = data_dir.join(FILE);
+        let known = match std::fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            text => text.and_then(|text| Ok(serde_json::from_slice(&text)?)),
+        };
+        known.map(Some).map_err(|error| {
+            Refused(format!(
+                "cannot read {} ({error}); remove it if the backups' disk is mounted and this \
+                 machine is no clone",
+                path.display()
+            ))
+        })
     }
 }
 
@@ -54,6 +67,7 @@ impl Backups {
     /// Opens the cluster's timeline for writing, and begins one if it owns none in the place.
     #[tasks::boxed]
     pub async fn open(&self) -> anyhow::Result<Catalog> {
+        let known = KnownPlace::read(&self.data_dir)?;
         let store = self.registry.store();
         // Every snapshot from now on must hold the secret.
         keys::secret(store).await?;
@@ -73,7 +87,7 @@ impl Backups {
 
         // A cloned data directory still names the original's timeline, which it must not write to.
         let disk = base::file::identity(&self.data_dir)?;
-        let original = KnownPlace::read(&self.data_dir).filter(|known| known.disk != disk);
+        let original = known.filter(|known| known.disk != disk);
         let original_timeline = original.as_ref().map(|known| known.timeline.as_str());
         match Catalog::open(stored, mirror, original_timeline).await {
             // Nothing in clear may join an encrypted timeline.
@@ -88,7 +102,7 @@ impl Backups {
     pub async fn open_for_command(&self) -> anyhow::Result<Catalog> {
         let url = self.place.url();
         let resolved = |url: &str| std::fs::canonicalize(url).unwrap_or_else(|_| url.into());
-        if let Some(known) = KnownPlace::read(&self.data_dir)
+        if let Some(known) = KnownPlace::read(&self.data_dir)?
             && resolved(&known.url) != resolved(&url)
             && self.place.mirror()?.place_id().await? == Some(known.place_id)
         {
@@ -165,7 +179,7 @@ impl Backups {
             timeline: catalog.timeline.clone(),
             disk: base::file::identity(&self.data_dir)?,
         };
-        if KnownPlace::read(&self.data_dir).as_ref() == Some(&known) {
+        if KnownPlace::read(&self.data_dir)?.as_ref() == Some(&known) {
             return Ok(());
         }
 
@@ -252,5 +266,19 @@ impl Backups {
             entries.iter_mut().for_each(|entry| entry.timeline.clone_from(&first.timeline));
         }
         stored.begin(first, &entries).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_record_is_not_taken_for_a_first_start() {
+        let dir = tempfile::tempdir().expect("a directory");
+        assert_eq!(KnownPlace::read(dir.path()).expect("is missing"), None);
+        std::fs::write(dir.path().join(FILE), "").expect("is written");
+        let Refused(why) = KnownPlace::read(dir.path()).expect_err("it is damaged");
+        assert!(why.contains(FILE), "{why}");
     }
 }

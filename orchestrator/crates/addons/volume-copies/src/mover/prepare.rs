@@ -107,12 +107,14 @@ impl Mover {
         // The volumes of a pod move together, and get one generation. So another one's directory
         // stands in for that of a volume without backups.
         let pods = self.users(&volume.name);
+        let others: Vec<_> = pods.iter().flat_map(|pod| self.volumes_of(pod)).collect();
         let mut listed = self.directory_after(&volume.name, present).await?;
         let is_listed = listed.is_some();
-        for other in Vec::from_iter(pods.iter().flat_map(|pod| self.volumes_of(pod))) {
-            if listed.is_none() {
-                listed = self.directory_after(&other.name, present).await?;
+        for other in others {
+            if listed.is_some() {
+                break;
             }
+            listed = self.directory_after(&other.name, present).await?;
         }
         let Some(listed) = listed else { return Ok(()) };
 

@@ -14,12 +14,13 @@ mod objects;
 mod plan;
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use api::Kind;
+use api::{Kind, Kinds};
 use controller::SnapshotController;
 use controller_runtime::Error;
 use controller_runtime::local_path::{CLASS, PROVISIONER};
@@ -80,13 +81,20 @@ async fn first_use(context: &Context) {
     used.cancelled().await;
 }
 
-/// Creates the VolumeSnapshotClass if it is missing, once in a term, as soon as its kind is served.
+/// Creates the VolumeSnapshotClass if it is missing, once each time that its kind begins to be
+/// served. The class goes with its definition, as when a chart is uninstalled.
 async fn offer_class(api: &Api) {
     let mut kinds = api.context().registry.catalog().follow();
     loop {
         match controller::served(Class::kind(), api) {
             Ok(kind) => match create_class(&kind, api).await {
-                Ok(()) => return,
+                Ok(()) => {
+                    let is_gone =
+                        |all: &Arc<Kinds>| VOLUME_SNAPSHOTS.served(&kind.plural, all).is_none();
+                    if kinds.wait_for(is_gone).await.is_err() {
+                        return;
+                    }
+                }
                 Err(error) => {
                     tasks::retrying!(
                         "cannot create the default VolumeSnapshotClass",

@@ -2,5 +2,6 @@
 
 pub mod pushed;
 mod reference;
+pub mod resolution;
 
 pub use reference::{Reference, ReferenceError, valid_digest, valid_tag};

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | a user | `shop:v2`, within a namespace |
 //! | the distribution API | `/v2/NAMESPACE/shop/manifests/v2` |
-//! | a pod, after admission | `registry.orchestrator.local/NAMESPACE/shop:v2@sha256:…` |
+//! | a node, [after admission](super::resolution) | `registry.orchestrator.local/NAMESPACE/shop:v2@sha256:…` |
 
 use crate::image_name::Reference;
 
@@ -12,8 +12,6 @@ use crate::image_name::Reference;
 pub const REGISTRY: &str = "registry.orchestrator.local";
 /// The namespace whose images all pods may use.
 pub const PUBLIC_NAMESPACE: &str = "kube-public";
-/// Lists the images of a pod whose digest was taken from a tag, and not given by the user.
-pub const RESOLVED_ANNOTATION: &str = "orchestrator.local/resolved-images";
 
 /// The repository that a name without tag and digest has within a namespace.
 ///

@@ -9,7 +9,7 @@ use crate::Cidr;
 /// The cluster configuration that validation depends on.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// The range of cluster IPs, for validation without a registry.
+    /// The range of cluster IPs, which only the released `validate::{create, update}` check.
     pub service_cidr: Cidr,
     /// The first and last node port.
     pub node_ports: (u16, u16),

@@ -7,8 +7,6 @@ use std::io;
 use bytes::Bytes;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, StatusCode, Uri};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -16,6 +14,7 @@ use tokio::net::TcpStream;
 use super::frame::Encoder;
 use super::{Decoder, Frame, READ_BYTES, Reply, StreamId};
 use crate::channels::{End, Input, Output, SPDY_PROTOCOLS};
+use crate::http1;
 use crate::upgrade::SPDY_PROTOCOL;
 
 const ERROR: StreamId = 1;
@@ -66,17 +65,12 @@ pub async fn connect(url: &str, streams: Streams) -> io::Result<(Sender, Receive
         .header(SPDY_PROTOCOL, SPDY_PROTOCOLS[0])
         .body(String::new())
         .map_err(io::Error::other)?;
-    let (mut sender, connection) =
-        http1::handshake::<_, String>(TokioIo::new(socket)).await.map_err(io::Error::other)?;
-    let upgrade = async move {
-        let response = sender.send_request(request).await.map_err(io::Error::other)?;
-        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            return Err(io::Error::other(format!("it answers {}", response.status())));
-        }
-        hyper::upgrade::on(response).await.map_err(io::Error::other)
-    };
-    let (upgraded, _) = tokio::join!(upgrade, connection.with_upgrades());
-    open(TokioIo::new(upgraded?), streams).await
+
+    let mut response = http1::connect(socket).send(request).await.map_err(io::Error::other)?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return Err(io::Error::other(format!("it answers {}", response.status())));
+    }
+    open(http1::upgraded(&mut response).await.map_err(io::Error::other)?, streams).await
 }
 
 /// Data may follow at once: a server takes the frames of one stream in their order.

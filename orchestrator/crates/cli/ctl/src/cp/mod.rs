@@ -35,7 +35,8 @@ pub struct Args {
     /// Its new path
     #[arg(value_name = "DEST")]
     destination: String,
-    /// [default: that of the annotation kubectl.kubernetes.io/default-container, or the first]
+    /// The container [default: that of the annotation kubectl.kubernetes.io/default-container, or
+    /// the first]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
     /// In the container, give the files its user and the modes of its umask

@@ -97,7 +97,10 @@ fn backend(text: &str) -> Option<Value> {
 
 fn paths_by_host(rules: &[Rule<'_>]) -> Value {
     let groups = grouped(rules.iter().map(|rule| (rule.host, rule.path.clone())));
-    let rule = |(host, paths): (&str, Vec<Value>)| json!({"host": unless_empty(host.into()), "http": {"paths": paths}});
+    let rule = |(host, paths): (&str, Vec<Value>)| {
+        let host = unless_empty(host.into());
+        json!({"host": host, "http": {"paths": paths}})
+    };
     unless_empty(groups.into_iter().map(rule).collect())
 }
 

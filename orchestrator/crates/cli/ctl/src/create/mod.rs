@@ -57,30 +57,30 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Make a namespace
-    #[command(visible_alias = "ns")]
+    #[command(alias = "ns")]
     Namespace { name: String },
     /// Make a Secret
     #[command(subcommand)]
     Secret(data::Secret),
     /// Make a ConfigMap of values, files or folders
-    #[command(visible_alias = "cm")]
+    #[command(alias = "cm")]
     Configmap(data::Sources),
     /// Make a Deployment of an image
-    #[command(visible_alias = "deploy")]
+    #[command(alias = "deploy")]
     Deployment(workload::Deployment),
     /// Make a Job of an image, or run a CronJob now
     Job(workload::Job),
     /// Make a CronJob of an image
-    #[command(visible_alias = "cj")]
+    #[command(alias = "cj")]
     Cronjob(workload::CronJob),
     /// Make a service account
-    #[command(visible_alias = "sa")]
+    #[command(alias = "sa")]
     Serviceaccount { name: String },
     /// Make an Ingress
-    #[command(visible_alias = "ing")]
+    #[command(alias = "ing")]
     Ingress(ingress::Ingress),
     /// Make a ResourceQuota
-    #[command(visible_alias = "resourcequota")]
+    #[command(alias = "resourcequota")]
     Quota(quota::Quota),
     /// Make a Role: rights in one namespace
     Role(rbac::Role),

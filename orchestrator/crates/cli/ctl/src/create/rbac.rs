@@ -53,7 +53,7 @@ pub(super) struct ClusterRole {
     /// On which other paths, e.g. /metrics,/logs/*
     #[arg(long, value_name = "PATH", value_delimiter = ',')]
     non_resource_url: Vec<String>,
-    /// Instead, give it the rules of the ClusterRoles with these labels
+    /// Take the rules of the ClusterRoles with these labels
     #[arg(long, value_name = "KEY=VALUE,...")]
     aggregation_rule: Option<String>,
 }

@@ -40,7 +40,8 @@ pub struct Args {
     /// The program and its arguments
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
-    /// [default: that of the annotation kubectl.kubernetes.io/default-container, or the first]
+    /// The container [default: that of the annotation kubectl.kubernetes.io/default-container, or
+    /// the first]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
     /// Pass standard input to the command

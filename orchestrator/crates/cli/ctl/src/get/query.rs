@@ -14,7 +14,7 @@ use crate::select::{Selectors, Target};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Query {
-    /// TYPE, TYPE NAME..., TYPE/NAME... or TYPE,TYPE. Types are e.g. pods, deploy, jobs.batch, all
+    /// TYPE, TYPE NAME..., TYPE/NAME..., or TYPE,TYPE. Types are e.g. pods, deploy, jobs.batch, all
     #[arg(value_name = "TYPE[/NAME]")]
     pub(crate) args: Vec<String>,
     #[command(flatten)]

@@ -44,8 +44,8 @@ pub struct Args {
     /// The same as -c
     #[arg(value_name = "CONTAINER", conflicts_with = "container")]
     inline_container: Option<String>,
-    /// [default: that of the annotation kubectl.kubernetes.io/default-container, or the first; in a
-    /// search, all]
+    /// The container [default: that of the annotation kubectl.kubernetes.io/default-container, or
+    /// the first; in a search, all]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
     /// Print the logs of all containers of the pod

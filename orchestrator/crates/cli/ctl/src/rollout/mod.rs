@@ -67,7 +67,7 @@ struct Status {
     /// With false, print the present state and end
     #[arg(short, long, switch(), default_value = "true")]
     watch: bool,
-    /// Fail if a Deployment is, or moves on to, another revision
+    /// Fail as soon as a Deployment has another revision than this
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     revision: u32,
     /// How long to wait for each object, e.g. 5m [default: without limit]

@@ -139,7 +139,11 @@ mod tests {
 
     #[test]
     fn a_deployment_is_done_when_only_new_and_available_pods_are_left() {
-        let counts = |all: u8, updated: u8, available: u8| json!({"replicas": all, "updatedReplicas": updated, "availableReplicas": available});
+        let counts = |all: u8, updated: u8, available: u8| {
+            json!({
+                "replicas": all, "updatedReplicas": updated, "availableReplicas": available,
+            })
+        };
         let late = json!({"type": "Progressing", "reason": "ProgressDeadlineExceeded"});
         for (status, says) in [
             (json!({"observedGeneration": 1, "conditions": [late]}), "to be observed"),
@@ -156,8 +160,18 @@ mod tests {
 
     #[test]
     fn sets_wait_for_their_partition_their_revision_and_their_nodes() {
-        let pods = |ready: u8, updated: u8| json!({"readyReplicas": ready, "updatedReplicas": updated, "updateRevision": "b"});
-        let nodes = |updated: u8, available: u8| json!({"desiredNumberScheduled": 2, "updatedNumberScheduled": updated, "numberAvailable": available});
+        let pods = |ready: u8, updated: u8| {
+            json!({
+                "readyReplicas": ready, "updatedReplicas": updated, "updateRevision": "b",
+            })
+        };
+        let nodes = |updated: u8, available: u8| {
+            json!({
+                "desiredNumberScheduled": 2,
+                "updatedNumberScheduled": updated,
+                "numberAvailable": available,
+            })
+        };
         let partition = || Some(json!({"partition": 1}));
         for (said, says) in [
             (said("StatefulSet", partition(), pods(1, 2)), "Waiting for 2 pods"),

@@ -11,9 +11,8 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{Empty, Full};
+use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
 use hyper::rt::Executor as _;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
@@ -28,6 +27,7 @@ use base::backoff::Backoff;
 use object_model::Status;
 use object_model::limits::{LINGER, TUNNEL_STREAMS_MAX};
 use object_model::validate::error::list;
+use streams::http1;
 
 use super::targets::{Targets, has_address, has_port};
 use super::{CONNECTION_WINDOW, Executor, PATH, PING_TIMEOUT, PROTOCOL, RETRY_MAX, STREAM_WINDOW};
@@ -112,26 +112,21 @@ impl Node {
     /// Opens a connection to a master, and upgrades it so that client and server swap roles.
     async fn upgrade(&self, server: &str) -> anyhow::Result<Upgraded> {
         let stream = self.client.dial(server, b"http/1.1").await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let request = Request::get(PATH).header(HOST, server);
         let request = request.header(CONNECTION, "Upgrade").header(UPGRADE, PROTOCOL);
-        let request = request.body(Empty::<Bytes>::new())?;
+        let request = request.body(String::new())?;
 
-        let upgrading = async move {
-            let response = sender.send_request(request).await?;
-            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-                // If the server has sent an error, report that.
-                crate::read_json(response).await?;
-                anyhow::bail!("the server does not upgrade the connection");
-            }
-            ensure!(
-                response.headers().get(UPGRADE).is_some_and(|to| to == PROTOCOL),
-                "the server has upgraded the connection to another protocol than {PROTOCOL}"
-            );
-            Ok(hyper::upgrade::on(response).await?)
-        };
-        // A failure of the connection also fails the request.
-        tokio::join!(upgrading, connection.with_upgrades()).0
+        let mut response = http1::connect(stream).send(request).await?;
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            // If the server has sent an error, report that.
+            crate::status::read_json_of_any_body(response).await?;
+            anyhow::bail!("the server does not upgrade the connection");
+        }
+        ensure!(
+            response.headers().get(UPGRADE).is_some_and(|to| to == PROTOCOL),
+            "the server has upgraded the connection to another protocol than {PROTOCOL}"
+        );
+        Ok(http1::upgraded(&mut response).await?.into_inner())
     }
 
     /// Serves a master until it leaves or misses a ping. All its connections end with that.

@@ -31,6 +31,7 @@ macro_rules! view {
 
 mod attachment;
 mod budget;
+mod capacity;
 mod core;
 mod cron_job;
 
@@ -53,6 +54,7 @@ mod workload;
 
 pub use self::attachment::{CsiNode, CsiVolume, VolumeAttachment};
 pub use self::budget::PodDisruptionBudget;
+pub use self::capacity::{CsiDriver, CsiStorageCapacity};
 pub use self::core::{
     Lease, Namespace, Object, SERVICE_NAME_LABEL, Service, ServicePort, TRIGGER_TIME_ANNOTATION,
     TargetPort, cluster_ips, ip_families,
@@ -204,6 +206,8 @@ typed! {
     StorageClass => STORAGE_CLASS,
     VolumeAttachment => VOLUME_ATTACHMENT,
     CsiNode => CSI_NODE,
+    CsiDriver => CSI_DRIVER,
+    CsiStorageCapacity => CSI_STORAGE_CAPACITY,
     Namespace => NAMESPACE,
     Service => SERVICE,
     discovery::EndpointSlice => ENDPOINT_SLICE,

@@ -309,10 +309,14 @@ impl StorageClass {
         let has = |label: &TopologyLabel| {
             labels.get(&label.key).is_some_and(|own| label.values.contains(own))
         };
+        // As in Kubernetes, a term without labels selects no node.
+        let selects = |term: &TopologyTerm| {
+            let labels = &term.match_label_expressions;
+            !labels.is_empty() && labels.iter().all(has)
+        };
         let allowed = &self.allowed_topologies;
         self.provisioner != "kubernetes.io/no-provisioner"
-            && (allowed.is_empty()
-                || allowed.iter().any(|term| term.match_label_expressions.iter().all(has)))
+            && (allowed.is_empty() || allowed.iter().any(selects))
     }
 }
 

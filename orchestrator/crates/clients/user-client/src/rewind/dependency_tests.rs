@@ -1,7 +1,8 @@
 //! The steps for the Secrets, settings, images and cluster-scoped objects that workloads depend on.
 
 use object_model::hosts::{REFUSED_HOSTS, SHARE};
-use object_model::image_name::pushed::{REGISTRY, RESOLVED_ANNOTATION};
+use object_model::image_name::pushed::REGISTRY;
+use object_model::image_name::resolution::{ANNOTATION, REWRITTEN_ANNOTATION};
 use object_model::{Key, LabelSelector, Object};
 use serde_json::{Value, json};
 
@@ -96,7 +97,11 @@ fn a_lost_password_returns_before_its_owner_and_a_rotated_one_stays() {
 #[test]
 fn cluster_scoped_objects_return_only_if_no_other_namespace_notices() {
     let binding = |role: &str, namespaces: &[&str]| {
-        let subject = |namespace: &&str| json!({"kind": "ServiceAccount", "name": "app", "namespace": namespace});
+        let subject = |namespace: &&str| {
+            json!({
+                "kind": "ServiceAccount", "name": "app", "namespace": namespace,
+            })
+        };
         let subjects = Vec::from_iter(namespaces.iter().map(subject));
         json!({"roleRef": {"kind": "ClusterRole", "name": role}, "subjects": subjects})
     };
@@ -213,15 +218,22 @@ fn a_pushed_tag_goes_back_if_its_earlier_image_exists() {
         (vec![moved()], "Leave site:dev"),
         (Vec::new(), "Create site:dev"),
     ] {
-        let mut contents = web(json!({"image": "site:dev"}));
-        for pod in &mut contents.objects[1..] {
-            let pinned = json!(format!("{REGISTRY}/shop/site:dev@{}", pod.name));
-            edit(pod, "/spec/containers/0/image", &pinned);
-            edit(pod, "/metadata/annotations", &json!({RESOLVED_ANNOTATION: pinned}));
-        }
         let earlier = vec![image(Some("dev"), "old")];
-        images::compare(&Lists { earlier, live, ..Lists::default() }, &mut contents);
-        assert_eq!(summary(&contents), expected);
+        let lists = Lists { earlier, live, ..Lists::default() };
+        for is_rewritten in [false, true] {
+            let mut contents = web(json!({"image": "site:dev"}));
+            for pod in &mut contents.objects[1..] {
+                let full = format!("{REGISTRY}/shop/site:dev@{}", pod.name);
+                let mut annotations = json!({ANNOTATION: format!("app={full}")});
+                if is_rewritten {
+                    edit(pod, "/spec/containers/0/image", &json!(full));
+                    annotations = json!({REWRITTEN_ANNOTATION: full});
+                }
+                edit(pod, "/metadata/annotations", &annotations);
+            }
+            images::compare(&lists, &mut contents);
+            assert_eq!(summary(&contents), expected);
+        }
     }
 }
 
@@ -518,7 +530,11 @@ fn objects_of_another_namespace_are_listed_only_if_their_change_concerns_this_on
         let template = json!({"metadata": {"labels": {"app": "db"}}});
         json!({"spec": {"replicas": replicas, "template": template}})
     };
-    let policy = |app: &str| json!({"spec": {"podSelector": {"matchLabels": {"app": app}}, "policyTypes": ["Ingress"]}});
+    let policy = |app: &str| {
+        json!({
+            "spec": {"podSelector": {"matchLabels": {"app": app}}, "policyTypes": ["Ingress"]},
+        })
+    };
 
     let user = json!({"spec": {"secretRef": {"name": "x", "namespace": "data"}}});
     let mut contents = shop([unchanged("example.com/Site", "site", user)]);

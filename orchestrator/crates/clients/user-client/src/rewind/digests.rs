@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use object_model::Object;
-use object_model::image_name::{Reference, pushed};
+use object_model::image_name::{Reference, pushed, resolution};
 use serde_json::Value;
 
 use crate::rewind::images::{rewound_digest, short_name};
@@ -292,7 +292,8 @@ fn digests<'a>(pods: impl Iterator<Item = &'a Object>, nodes: &'a [Object]) -> D
 /// The build that a pod runs for a container of a template; `None` if it has another tag.
 fn build<'a>(pod: &'a Object, wanted: &Value) -> Option<Build<'a>> {
     let container = containers(pod).find(|container| container["name"] == wanted["name"])?;
-    let image = text(&container["image"]);
+    let annotation = pod.annotation(resolution::ANNOTATION);
+    let image = resolution::resolve(annotation, text(&wanted["name"]), text(&container["image"]));
     let tagged = image.split('@').next()?;
     if short_name(tagged)? != short_name(text(&wanted["image"]))? {
         return None;

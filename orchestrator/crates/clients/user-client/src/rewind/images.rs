@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, request};
 use object_model::Object;
-use object_model::image_name::{Reference, pushed};
+use object_model::image_name::{Reference, pushed, resolution};
 use serde_json::{Value, json};
 
 use crate::rewind::past::{Contents, Data, Versions};
@@ -83,8 +83,12 @@ pub(crate) fn resolved(pod: &Object, namespace: &str) -> Vec<Image> {
         let (repository, tag) = name.split_once(':')?;
         Some(Image { repository: repository.into(), tag: Some(tag.into()), digest: digest.into() })
     };
-    let list = pod.annotation(pushed::RESOLVED_ANNOTATION).unwrap_or_default();
-    list.split(',').filter_map(parse).collect()
+
+    let mut images = resolution::pod_images(pod);
+    // A container that was added for debugging is no reason to replace the pod.
+    images.retain(|image| !image.pointer.starts_with("/spec/ephemeralContainers"));
+    images.retain(|image| image.resolved != resolution::requested(pod, image.written));
+    images.iter().filter_map(|image| parse(image.resolved)).collect()
 }
 
 /// The earlier digest of a tag, if the tag has it after the rewind.

@@ -21,12 +21,13 @@ const SERVER_SET: [&str; 8] = [
     "/status",
 ];
 /// The fields that controllers maintain in objects of any kind.
-const MAINTAINED: [&str; 6] = [
+const MAINTAINED: [&str; 7] = [
     "/metadata/finalizers",
     "/metadata/annotations/deployment.kubernetes.io~1revision",
     "/metadata/annotations/deprecated.daemonset.template.generation",
     "/metadata/annotations/orchestrator.local~1acme-challenges",
     "/metadata/annotations/orchestrator.local~1acme-status",
+    "/metadata/annotations/orchestrator.local~1pushed-images",
     "/metadata/annotations/orchestrator.local~1refused-hosts",
 ];
 pub(crate) const OWNERS: &str = "/metadata/ownerReferences";

@@ -65,7 +65,11 @@ fn the_built_in_groups_include_those_that_the_server_stores() {
 fn each_kind_has_its_step() {
     let (none, some) = (|| Value::Null, || json!({}));
     let pod = |policy: &str| json!({"spec": {"restartPolicy": policy}});
-    let set = |replicas: i64, policy: Value| json!({"spec": {"replicas": replicas, "persistentVolumeClaimRetentionPolicy": policy}});
+    let set = |replicas: i64, policy: Value| {
+        json!({
+            "spec": {"replicas": replicas, "persistentVolumeClaimRetentionPolicy": policy},
+        })
+    };
     let shrinks = || json!({"whenScaled": "Delete"});
     let deleting = || json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
     let service = |ip: &str| json!({"spec": {"clusterIP": ip}});

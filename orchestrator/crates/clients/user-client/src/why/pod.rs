@@ -132,7 +132,7 @@ impl Search<'_> {
             let key = Key::namespaced(namespace(self.pod), name);
             let Ok(claim) = self.reader.get("persistentvolumeclaims", &key).await else { continue };
             if claim.text("/status/phase") == Some("Pending") {
-                let event = self.reader.events(&claim).await.pop();
+                let event = why::claim_event(&self.reader.events(&claim).await).cloned();
                 self.facts.claims.push((claim, event));
             } else {
                 bound.push(claim);

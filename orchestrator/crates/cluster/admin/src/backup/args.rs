@@ -16,7 +16,7 @@ pub enum Command {
     /// are on, volumes and pushed images are saved too
     Save(Save),
     /// List the snapshots in the folder and in S3, and the moments that can be restored
-    #[command(visible_alias = "list")]
+    #[command(alias = "list")]
     Ls(Ls),
     /// Put a snapshot, or any moment of a continuous backup, into the data directory, also on a new
     /// machine; `up` must be stopped

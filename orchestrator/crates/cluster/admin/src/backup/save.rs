@@ -201,7 +201,7 @@ impl Saving<'_> {
             facts.entries.iter().any(|it| it.timeline == catalog.timeline && it.data_id() == id);
         let is_taken = !is_own && catalog.listed_by_others().await?.contains(&id);
         ensure!(
-            !(is_taken && is_in_place && path.exists()),
+            !(is_taken && is_in_place && path.try_exists()?),
             "{} belongs to another timeline; choose another name",
             path.display()
         );
@@ -251,7 +251,7 @@ impl Saving<'_> {
         let folder = match &self.args.file {
             None => self.master.folder()?,
             Some(url) if url.starts_with("s3:") => {
-                bail!("to save in S3, give --backup-url, or --etcd-s3 with --etcd-s3-bucket")
+                bail!("to save in S3, give --backup-url s3://BUCKET/FOLDER")
             }
             Some(dash) if dash.as_os_str() == "-" => {
                 bail!("a snapshot is not written to standard output; name a file")

@@ -3,18 +3,18 @@
 //! Only this file and the commands of maintenance know our `store` as a crate. Everything else speaks
 //! etcd's API through [`Store`], so it cannot tell the two apart.
 
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 
-use flags::MetricsFlags;
 use flags::config::{StoreConfig, StoreListen};
 use host::record::StoreAccess;
 use pki::{Pki, Role};
 use store::config::{PeerRules, PeerTlsConfig, TlsConfig, Url};
-use store::fault::StopReason;
+pub use store::fault::StopReason;
 use store_client::{Range, Store, Tls, WatchFrom};
 
 use crate::datastore::continuous::Backup;
@@ -22,15 +22,14 @@ use crate::datastore::remedies::REMEDIES;
 
 /// How long a remote store may take to answer for the first time.
 const REACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a master looks whether another has changed the quota.
+const QUOTA_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a watch has broken off.
 const WATCH_RETRY: Duration = Duration::from_secs(1);
 /// The embedded store's page cache. History fills any size in time, and the kernel caches the file too.
 pub(super) const CACHE_BYTES: usize = 4 << 20;
 /// Log entries kept for a master that lags; as in etcd. The store's default is for far higher rates.
 const CATCH_UP_ENTRIES: u64 = 5_000;
-/// The store's quota: the most that etcd recommends. etcd's default of 2 GiB is too small for
-/// 150,000 pods that change.
-const QUOTA_BYTES: u64 = 8 << 30;
 
 /// How the embedded store meets the other masters' members.
 #[derive(Debug)]
@@ -91,7 +90,7 @@ impl Backend {
         pki: &Pki,
         data_dir: &Path,
         peering: &Peering,
-        metrics: MetricsFlags,
+        flags: &flags::Up,
     ) -> anyhow::Result<Self> {
         let server = pki.identity(Role::StoreServer)?;
         let [cacert, cert, key] = pki.store_client_files();
@@ -106,7 +105,7 @@ impl Backend {
         config.listen.peer_urls =
             peering.listen.as_deref().map(urls).transpose()?.unwrap_or_default();
         config.listen.metrics_urls =
-            metrics.store_url().as_deref().map(urls).transpose()?.unwrap_or_default();
+            flags.metrics.store_url().as_deref().map(urls).transpose()?.unwrap_or_default();
 
         // A peer's address is not checked: it may just have changed, and the relay hides it.
         let shown = Some((cert.clone(), key.clone()));
@@ -119,7 +118,8 @@ impl Backend {
 
         store::remedy::install(&REMEDIES);
         config.disk.cache_bytes = CACHE_BYTES;
-        config.disk.quota_bytes = Some(QUOTA_BYTES);
+        config.disk.quota_bytes = Some(flags.store.member.resolve_quota_bytes(data_dir));
+        config.cluster.keeps_quota = flags.store.member.edited_quota(data_dir).is_none();
         config.cluster.catch_up_entries = CATCH_UP_ENTRIES;
         config.devices = temporary_devices(data_dir).context("store: cannot open its folders")?;
 
@@ -162,14 +162,42 @@ impl Backend {
         Ok(Self { store, access, embedded: None })
     }
 
-    /// Waits until the embedded store has stopped, and returns the reason: `None` if the other
-    /// members have removed it. Never returns for a remote store: its clients retry.
-    pub async fn failed(&self) -> Option<String> {
+    /// Records this start's `--store-quota`, once the store serves. Returns a warning if the cluster
+    /// has overruled it.
+    pub async fn record_given_quota(&self, data_dir: &Path, given: Option<u64>) -> Option<String> {
+        let node = self.embedded.as_ref()?;
+        node.ready().await;
+        let in_force = node.quota_bytes()?;
+        host::data_dir::record_store_quota(data_dir, in_force);
+        host::data_dir::record_given_store_quota(data_dir, given);
+        let [given, in_force] =
+            [given.filter(|given| *given != in_force)?, in_force].map(base::size::binary);
+        Some(format!(
+            "this master is started with a --store-quota of {given}, but follows the cluster, which \
+             has {in_force}; remove that flag. To change the cluster, add it again at a later start"
+        ))
+    }
+
+    /// Keeps recording the quota, for `settings` and for a store that is reset or restored.
+    pub async fn follow_quota(&self, data_dir: &Path) -> Infallible {
+        let Some(node) = &self.embedded else { return std::future::pending().await };
+        node.ready().await;
+        let mut recorded = None;
+        loop {
+            if let Some(bytes) = node.quota_bytes()
+                && recorded.replace(bytes) != Some(bytes)
+            {
+                host::data_dir::record_store_quota(data_dir, bytes);
+            }
+            tokio::time::sleep(QUOTA_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the embedded store has stopped. Never returns for a remote store: its clients
+    /// retry.
+    pub async fn stopped(&self) -> StopReason {
         match &self.embedded {
-            Some(node) => match node.stopped().await {
-                StopReason::Removed => None,
-                StopReason::Failed(reason) => Some(reason),
-            },
+            Some(node) => node.stopped().await,
             None => std::future::pending().await,
         }
     }

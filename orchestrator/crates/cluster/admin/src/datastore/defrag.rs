@@ -26,7 +26,7 @@ async fn defragment(store: &Store) -> anyhow::Result<()> {
     let [before, after] = sizes.map(|bytes| size::binary(bytes.unsigned_abs()));
     Ok(writeln!(
         std::io::stdout(),
-        "This member of the store had {before}, and now has {after}. If there are other masters, \
-         run the command on each."
+        "This member of the store had {before}, and now has {after}; its alarm for space is \
+         cleared. If there are other masters, run the command on each."
     )?)
 }

@@ -95,6 +95,8 @@ async fn run_store<T>(
 async fn start_store(mut config: store::config::Config) -> anyhow::Result<store::Node> {
     store::remedy::install(&REMEDIES);
     config.disk.cache_bytes = CACHE_BYTES;
+    // The data may be larger than the store's default quota. The next `up` sets its own again.
+    config.disk.quota_bytes = None;
     Box::pin(store::Node::start(config)).await.context("store")
 }
 

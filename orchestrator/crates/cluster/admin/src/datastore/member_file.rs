@@ -84,7 +84,22 @@ impl MemberState {
     }
 }
 
-/// Whether the embedded store has ever started here, and so has an identity.
+/// Whether the embedded store has ever started here, and so has an identity. In doubt it has: a
+/// member without data joins anew, which removes its store.
 pub(crate) fn has_data(data_dir: &Path) -> bool {
-    data_dir.join(STORE).join("member/db").exists()
+    data_dir.join(STORE).join("member/db").try_exists().unwrap_or(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_that_cannot_be_reached_may_have_data() {
+        let dir = tempfile::tempdir().expect("a directory");
+        assert!(!has_data(dir.path()));
+        // A link to itself cannot be read even by root.
+        std::os::unix::fs::symlink(STORE, dir.path().join(STORE)).expect("is linked");
+        assert!(has_data(dir.path()));
+    }
 }

@@ -10,7 +10,8 @@ pub(crate) static REMEDIES: LazyLock<Remedies> = LazyLock::new(|| {
     let reset = advice::command!("cluster-reset");
     let restore = advice::command!("snapshot restore FILE");
     let damaged: &str =
-        format!("if other masters serve, run `{rejoin}` here; if not, `{restore}`").leak();
+        format!("a master repairs itself from a sound one, at the latest when you restart it. If it \
+         cannot start while the others serve, run `{rejoin}` here; without a sound master, `{restore}`").leak();
 
     Remedies {
         replace_data: format!("`{rejoin}` here, before the next start, replaces its data").leak(),

@@ -125,6 +125,15 @@ pub async fn start(
         progress.warn(&text);
     }
 
+    if flags.is_given_as_false() && keys.form() != Form::Plain {
+        let text = format!(
+            "Secrets stay encrypted in spite of --secrets-encryption=false; to decrypt them, run `{}`",
+            advice::command!("secrets-encrypt disable")
+        );
+        logging::warn!("{text}");
+        progress.warn(&text);
+    }
+
     let must_enable = |keys: &Keys| flags.secrets_encryption && keys.form() == Form::Plain;
     if must_enable(&keys) || is_unfinished(&file, &keys, &census) {
         registry::claim(store).await?;

@@ -36,10 +36,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 #[non_exhaustive]
 pub enum Command {
     /// List the masters and nodes; run it on a master
-    #[command(visible_alias = "list")]
+    #[command(alias = "list")]
     Ls(Target),
     /// Retire a node or a master, running or dead, and free its name; run it on another master
-    #[command(visible_alias = "rm")]
+    #[command(alias = "rm")]
     Remove(Remove),
     /// Set this stopped master's store aside, so that its next start joins the cluster anew: after
     /// it was removed, or the cluster was restored or reset without it. Pods and volumes stay

@@ -43,10 +43,10 @@ pub enum Command {
         description: Option<String>,
     },
     /// List the tokens, without their secrets
-    #[command(visible_alias = "list")]
+    #[command(alias = "list")]
     Ls(Target),
     /// Revoke tokens; machines that have joined with them stay
-    #[command(visible_alias = "delete")]
+    #[command(alias = "delete")]
     Revoke {
         #[command(flatten)]
         target: Target,

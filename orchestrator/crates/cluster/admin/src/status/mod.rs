@@ -8,6 +8,7 @@
 //! "Well" needs evidence: a write that the store has taken, an answer of each master, a heartbeat of
 //! each node. A check that cannot be made is a problem.
 
+mod addons;
 mod backup;
 pub mod check;
 mod clocks;

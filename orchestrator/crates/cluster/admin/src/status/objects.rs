@@ -24,7 +24,7 @@ const FAULT_WORDS: &str = "Pressure Unavailable Unreachable Unhealthy NotReady P
 pub(crate) fn store(used: u64, quota: u64, errors: &[String]) -> Vec<Line> {
     let defragment = format!(
         "run `{}` here, and likewise on each other master; if that frees too little, delete \
-         objects and repeat it",
+         objects, or restart a master with a larger --store-quota, and run the command again",
         advice::command!("defrag")
     );
     let usage = match quota {

@@ -9,14 +9,16 @@ use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
-use api::Object;
 use api::kinds::{self, Kind};
+use api::{Key, Object};
 use component_client::TlsConfig;
 use host::data_dir::{self, HUB_FILE};
 use host::record::{Record, StoreAccess};
+use join::Addon;
 use registry::{ListOptions, Registry, codec, key};
 use store_client::{Range, Store, Tls};
 
+use crate::status::addons::{self, Counterparts};
 use crate::status::clocks::Clocks;
 use crate::status::masters::Masters;
 use crate::status::objects::{self, PodTally};
@@ -104,6 +106,7 @@ async fn stored(
         within(LIST_TIMEOUT, failing_tasks::all(registry, clocks))
     );
     let sites = within(LIST_TIMEOUT, sites::all(registry, data_dir)).await;
+    let addons = within(LIST_TIMEOUT, counterparts(registry)).await;
     let backups = within(LIST_TIMEOUT, backup::all(registry, data_dir, clocks)).await;
 
     [
@@ -114,6 +117,7 @@ async fn stored(
         (failing_tasks::SUBJECT, tasks),
         ("pods", pods),
         ("webhooks", webhooks),
+        (addons::SUBJECT, addons),
         (sites::SUBJECT, sites),
         ("volumes", volumes),
         ("backup", backups),
@@ -272,6 +276,31 @@ async fn pods(registry: &Registry, clocks: &Clocks) -> anyhow::Result<Vec<Line>>
         |pod: &Object| clocks.time_on(pod.text("/spec/nodeName").unwrap_or_default(), now);
     each(registry, &kinds::POD, |pod| tally.add(&pod, time_of(&pod))).await?;
     Ok(tally.lines())
+}
+
+async fn counterparts(registry: &Registry) -> anyhow::Result<Vec<Line>> {
+    let Some(settings) = join::Settings::read(registry.store()).await? else {
+        return Ok(Vec::new());
+    };
+    let mut found = Counterparts::default();
+    for kind in [
+        &kinds::DEPLOYMENT,
+        &kinds::DAEMON_SET,
+        &kinds::SERVICE,
+        &kinds::INGRESS_CLASS,
+        &kinds::NETWORK_POLICY,
+        &kinds::NODE,
+    ] {
+        each(registry, kind, |object| found.note(&object)).await?;
+    }
+    match registry.get(&kinds::CONFIG_MAP, &Key::namespaced("kube-system", "cilium-config")).await {
+        Ok(config) => found.note(&config),
+        Err(status) if status.is_not_found() => {}
+        Err(status) => return Err(status.into()),
+    }
+
+    let disabled = Addon::ALL.into_iter().filter(|addon| settings.is_disabled(*addon));
+    Ok(found.lines(&disabled.collect()))
 }
 
 async fn volumes(registry: &Registry) -> anyhow::Result<Vec<Line>> {

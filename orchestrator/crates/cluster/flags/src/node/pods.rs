@@ -39,17 +39,18 @@ pub struct PodFlags {
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i64).range(-1..=PIDS_MAX))]
     pod_max_pids: Option<i64>,
-    /// Enforce the CPU limits of new pods. With false, they are never throttled [default: true]
+    /// Enforce the CPU limits of new pods. With false, they are never throttled, but their limits
+    /// still count for QoS classes and ResourceQuotas [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     cpu_cfs_quota: Option<bool>,
-    /// Rotate a container's log file at this size [default: 10Mi]
+    /// Rotate a container's log file at this size, which is at least 4Ki [default: 10Mi]
     #[arg(long, value_name = "BYTES", value_parser = log_size)]
     container_log_max_size: Option<u64>,
     /// Log files of each container, with the one being written; from 2 to 100 [default: 5]
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(2..=LOG_FILES_MAX))]
     container_log_max_files: Option<u16>,
-    /// Sysctls that pods may set besides the safe ones, e.g. 'net.core.somaxconn,kernel.msg*'
+    /// Namespaced sysctls that pods may set besides the safe ones, e.g. 'net.core.somaxconn,kernel.msg*'
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     allowed_unsafe_sysctls: Vec<SysctlPattern>,
     /// Give containers that name no seccomp profile the profile RuntimeDefault [default: false; in a

@@ -37,7 +37,7 @@ pub struct ResourceFlags {
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
     system_reserved: Vec<String>,
     /// Resources reserved for the cluster's own processes; the two reservations add up
-    #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
+    #[arg(long, hide = true, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
     kube_reserved: Vec<String>,
     /// Evict pods at once below these amounts, e.g. 'memory.available<500Mi,nodefs.available<10%'.
     /// Replaces all defaults; '' turns them off. Further signals: nodefs.inodesFree,
@@ -48,7 +48,7 @@ pub struct ResourceFlags {
     /// Evict pods once a signal has been below these amounts for its grace period
     #[arg(long, value_name = "SIGNAL<AMOUNT", value_delimiter = ',')]
     eviction_soft: Vec<String>,
-    /// The grace period of each soft threshold, e.g. memory.available=1m30s
+    /// The grace period that each soft threshold needs, e.g. memory.available=1m30s
     #[arg(long, value_name = "SIGNAL=DURATION", value_delimiter = ',')]
     eviction_soft_grace_period: Vec<String>,
     /// The longest that a pod may take to stop in a soft eviction; if negative, as long as the pod

@@ -21,7 +21,7 @@ pub struct ContinuousFlags {
     /// folder, so that any moment can be restored [default: true with --backup-url]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
-    #[arg(hide_possible_values = true, help_heading = "Snapshots")]
+    #[arg(hide_possible_values = true)]
     pub(super) continuous_backup: Option<bool>,
     /// How far back a restore can go [default: 24h]
     #[arg(long, value_name = "DURATION", value_parser = retention)]

@@ -15,16 +15,17 @@ use serde_json::Value;
 use backup_state::settings::{EVERYTHING, Local, PLACE, Values};
 use host::absolute;
 
+use super::shown::{flag_of, stored_name};
 use super::{Places, SnapshotFlags, is_none};
 
 const DIR: &str = "etcd-snapshot-dir";
 const S3: &str = "etcd-s3";
 const ENDPOINT: &str = "etcd-s3-endpoint";
-const CA: &str = "etcd-s3-endpoint-ca";
+pub(super) const CA: &str = "etcd-s3-endpoint-ca";
 const CONTINUOUS: &str = "continuous-backup";
 const VOLUME_RETENTION: &str = "volume-backup-retention";
-const PASSPHRASE: &str = "passphrase-file";
-const ENCRYPTS: [&str; 2] = ["encrypt-everything", "encrypt-volumes"];
+pub(super) const PASSPHRASE: &str = "passphrase-file";
+pub(super) const ENCRYPTS: [&str; 2] = ["encrypt-everything", "encrypt-volumes"];
 
 /// Machines may reach one bucket in different ways, so a master's own flags hold on it.
 const SERVER: [&str; 3] = [ENDPOINT, "etcd-s3-insecure", "etcd-s3-skip-ssl-verify"];
@@ -120,7 +121,7 @@ impl SnapshotFlags {
             {
                 "--backup-url".to_owned()
             }
-            flag => format!("--{flag}"),
+            flag => format!("--{}", flag_of(flag)),
         }));
         flags.sort();
         flags.dedup();
@@ -131,7 +132,7 @@ impl SnapshotFlags {
     /// but no other retention than the cluster's.
     pub fn of_command(places: &Places, data_dir: &Path) -> anyhow::Result<Self> {
         let own = Self::of_places(places);
-        let local = Local::read(data_dir)?;
+        let local = Local::read_for_command(data_dir)?;
         let mut values = effective_values(&local);
 
         // A flag that `up` was started with comes from the configuration file, and must not undo
@@ -178,6 +179,7 @@ impl SnapshotFlags {
     /// Whether a line `key: value` of a lost machine's configuration would undo the flags of this
     /// restore, or keep it from starting.
     pub fn supersedes(&self, key: &str, value: &str) -> bool {
+        let key = &*stored_name(key);
         let own = self.values().unwrap_or_default();
         let has = |flags: &[&str]| flags.iter().any(|flag| own.contains_key(*flag));
         let is_lost_file = (key.ends_with("-file") || key == CA)
@@ -252,7 +254,7 @@ impl SnapshotFlags {
     }
 
     /// These flags, with all that is kept replaced by `values` and `access`.
-    fn with(&self, mut values: Values, access: Values) -> anyhow::Result<Self> {
+    pub(super) fn with(&self, mut values: Values, access: Values) -> anyhow::Result<Self> {
         values.extend(access);
         values.retain(|_, value| !value.is_null());
         let kept: Self =
@@ -287,7 +289,7 @@ impl Places {
 }
 
 /// The cluster's settings, with the master's own way to the place.
-fn effective_values(local: &Local) -> Values {
+pub(super) fn effective_values(local: &Local) -> Values {
     let mut values = local.cluster.clone();
     let is_set = |flag: &str| local.cluster.get(flag).is_some_and(|value| !value.is_null());
     // With the flags of k3s, each master may have a folder of its own.
@@ -390,9 +392,20 @@ mod tests {
     fn a_lost_machines_configuration_does_not_undo_a_restore() {
         let flags = options("--restore-from s3://b --etcd-s3-access-key a --etcd-s3-secret-key s");
         assert!(flags.supersedes("etcd-s3-folder", "production"));
+        assert!(flags.supersedes("backup-s3-endpoint", "s3.test"));
         assert!(flags.supersedes("etcd-s3-credentials-file", "/dev/null"));
         assert!(flags.supersedes("volume-backup-passphrase-file", "/lost"));
         assert!(!flags.supersedes("volume-backup-passphrase-file", "/dev/null"));
         assert!(!flags.supersedes("volume-backup-retention", "0"));
+    }
+
+    #[test]
+    fn damaged_settings_stop_a_command_and_not_a_start() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("backup-settings.json"), "").unwrap();
+        let flags = SnapshotFlags::default();
+        let refusal = SnapshotFlags::of_command(&flags.places, dir.path()).err().unwrap();
+        assert!(refusal.to_string().contains("backup-settings.json is damaged"), "{refusal}");
+        assert!(flags.proposed(dir.path()).is_ok());
     }
 }

@@ -20,25 +20,25 @@ const HOURLY: &str = "@hourly";
 #[derive(Debug, Clone, Default, clap::Args, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
 pub(super) struct VolumeFlags {
-    /// Back up the volumes of the default class, and pushed images [default: true with --backup-url,
-    /// --etcd-s3 or --etcd-snapshot-dir]
+    /// Back up the volumes of the default class, and pushed images [default: true with --backup-url
+    /// or --etcd-snapshot-dir]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
-    #[arg(hide_possible_values = true, help_heading = "Snapshots")]
+    #[arg(hide_possible_values = true)]
     volume_backups: Option<bool>,
     /// File with a passphrase that encrypts all backups, or `none`; keep a copy elsewhere
-    #[arg(long, value_name = "FILE", help_heading = "Snapshots")]
+    #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     pub(super) backup_passphrase_file: Option<PathBuf>,
     /// File with a passphrase that encrypts only volumes and images; snapshots, with all keys and
     /// Secrets, stay readable
-    #[arg(long, value_name = "FILE", help_heading = "Snapshots")]
+    #[arg(long, value_name = "FILE", hide = true)]
     #[serde(skip)]
     pub(super) volume_backup_passphrase_file: Option<PathBuf>,
     /// Backups that `up` keeps of each volume; scheduled ones and those of `volume backup` are
     /// counted separately. 0 keeps all [default: with --backup-url one for each hour of
     /// --continuous-backup-retention, at least 24; else 5]
-    #[arg(long, value_name = "COUNT", help_heading = "Snapshots")]
+    #[arg(long, value_name = "COUNT")]
     volume_backup_retention: Option<usize>,
     /// The file of either flag. The cluster keeps only what it encrypts.
     #[arg(skip)]

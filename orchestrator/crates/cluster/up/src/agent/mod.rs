@@ -126,6 +126,7 @@ impl<'a> Agent<'a> {
                 started = Box::pin(setup.start(&stages, &context, listener)) => started?,
                 never = stall::report(&log) => match never {},
             };
+            self.config.record_settings();
             announce(progress, &state, self.was_ready);
             self.was_ready = true;
             stages.supervisor.allow_restarts();

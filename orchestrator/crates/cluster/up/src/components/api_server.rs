@@ -32,6 +32,7 @@ pub(crate) struct OnMaster {
     /// Where other machines reach it.
     pub(crate) ip: Option<IpAddr>,
     pub(crate) is_store_embedded: bool,
+    pub(crate) is_metrics_server_disabled: bool,
     pub(crate) admin_paths: Vec<Arc<dyn apiserver::AdminPath>>,
     /// Its certificates, which follow the cluster's settings and rotations.
     pub(crate) keys: Option<Arc<LiveKeys>>,
@@ -89,7 +90,10 @@ impl ApiServer<'_> {
             is_flow_control_disabled: flags.flow_control.is_disabled(),
             guard: master.guard,
             images: master.images,
-            compatibility: apiserver::Compatibility::default(),
+            compatibility: apiserver::Compatibility {
+                is_resource_metrics_disabled: master.is_metrics_server_disabled,
+                ..Default::default()
+            },
             bootstrapped: Default::default(),
         };
         spawn(stage, config);

@@ -36,11 +36,13 @@ pub(crate) struct Controllers<'a> {
     pub(crate) token_keys: SigningKeys,
     pub(crate) history: HistoryFlags,
     pub(crate) is_hub: bool,
+    pub(crate) provisions_volumes: bool,
 }
 
 impl Controllers<'_> {
     pub(crate) fn start(self, stage: &Stage, context: &Context) -> anyhow::Result<()> {
-        let Self { flags, signing, root_ca, signer, rotated, token_keys, history, is_hub } = self;
+        let Self { flags, signing, root_ca, signer, rotated, token_keys, history, is_hub, .. } =
+            self;
         let signer = signer.map(|signer| signer.with_duration(signing.cluster_signing_duration));
         let mut grace_periods = GracePeriods::default();
         if let Some(period) = flags.node_monitor_grace_period {
@@ -56,6 +58,7 @@ impl Controllers<'_> {
             grace_periods,
             history_retention: history.retention(),
             is_hub,
+            provisions_volumes: self.provisions_volumes,
         };
         stage.supervise("controllers", move |_| controllers::run(context.clone(), config.clone()));
         Ok(())
@@ -63,7 +66,7 @@ impl Controllers<'_> {
 }
 
 /// Lets the kubelet report what the ingress proxy has counted.
-pub(crate) struct RouteUsage(pub(crate) Arc<ingress::Traffic>);
+pub(crate) struct RouteUsage(pub(crate) Arc<ingress::Reports>);
 
 impl std::fmt::Debug for RouteUsage {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -73,7 +76,7 @@ impl std::fmt::Debug for RouteUsage {
 
 impl kubelet::RouteUsage for RouteUsage {
     fn report(&self, query: &str) -> String {
-        self.0.report(query)
+        self.0.traffic.report(query)
     }
 
     fn observe(&self, page: &str, query: &str) -> Option<serde_json::Value> {
@@ -81,10 +84,10 @@ impl kubelet::RouteUsage for RouteUsage {
             "failures" => {
                 // This machine's clock has stamped the failures, so it also decides which are recent.
                 let now = jiff::Timestamp::now().as_second();
-                Some(serde_json::json!(self.0.failures(&format!("{query}&now={now}"))))
+                Some(serde_json::json!(self.0.traffic.failures(&format!("{query}&now={now}"))))
             }
             "warnings" => Some(serde_json::json!(self.0.warnings(query))),
-            "routing" => Some(serde_json::json!(self.0.routing(query))),
+            "routing" => Some(serde_json::json!(self.0.ports.routing(query))),
             _ => None,
         }
     }
@@ -143,5 +146,17 @@ pub(crate) fn start_cloud_controller(
             }
             run.await
         }
+    });
+}
+
+/// Starts the cloud controller without load balancers. Without a provider, it offers the nodes to a
+/// cloud's own controller.
+pub(crate) fn start_cloud_node_controller(
+    stage: &Stage,
+    context: Context,
+    provider: Option<Arc<dyn cloud::Provider>>,
+) {
+    stage.supervise("cloud controller", move |_| {
+        cloud::run_for_nodes(context.clone(), provider.clone())
     });
 }

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use api::{IpRanges, Ips};
 use controller_runtime::Context;
 use flags::monitoring::{DNS, PROXY};
-use flags::{DnsFlags, NodeFlags, ResolverFlags};
+use flags::{DnsFlags, NodeFlags, ResolverFlags, TransportFlags};
 use host::footprint::Footprint;
 use host::ranges::Ranges;
 use images::Sources;
@@ -17,7 +17,7 @@ use join::security::SECCOMP_LABEL;
 use kubelet::{CONTROL_PLANE, Dns, ServerTls, ShutdownHandle, TeardownConfig};
 use pki::Pki;
 use pki::jwt::SigningKeys;
-use pod_network::{CniOptions, MeshOptions, NetworkConfig};
+use pod_network::{ChainOptions, CniOptions, MeshOptions, NetworkConfig};
 
 use super::Stage;
 use crate::monitoring;
@@ -81,7 +81,9 @@ pub(crate) struct Kubelet<'a> {
     pub(crate) masters: Option<component_client::Client>,
     pub(crate) routes: Option<std::sync::Arc<dyn kubelet::RouteUsage>>,
     pub(crate) mesh: Option<MeshOptions>,
-    pub(crate) cni: Option<CniOptions>,
+    /// Whether CNI plugins replace the built-in network.
+    pub(crate) has_plugin: bool,
+    pub(crate) transport: &'a TransportFlags,
 }
 
 impl Kubelet<'_> {
@@ -100,12 +102,14 @@ impl Kubelet<'_> {
         }
         let seccomp_default = flags.pods.seccomp_default(self.is_hardened);
         node.labels.extend(seccomp_default.then(|| (SECCOMP_LABEL.to_owned(), "true".to_owned())));
+        let chain = self.chain(stage)?;
         let config = kubelet::Config {
             node_name: self.name.to_owned(),
             node_ip: self.node_ip,
             data_dir: stage.data_dir.clone(),
             log_dir: LOG_DIR.into(),
             cgroup_root: self.footprint.cgroup_root.clone(),
+            claims_standard_paths: host::user::entered_cluster().is_none(),
             program: std::env::current_exe().context("cannot find this program's file")?,
             images: self.images,
             network: NetworkConfig {
@@ -118,7 +122,8 @@ impl Kubelet<'_> {
                 no_firewall_rules: flags.network.no_firewall_rules,
                 resolv_conf: flags.network.resolver.checked_resolv_conf()?,
                 mesh: self.mesh,
-                cni: self.cni,
+                cni: self.has_plugin.then(|| chain.folders.clone()),
+                chain: Some(chain),
             },
             dns: self.dns,
             api_service: (self.ranges.api_service(), API_SERVICE_PORT),
@@ -144,6 +149,17 @@ impl Kubelet<'_> {
         stage.spawn("kubelet", run);
         Ok(())
     }
+
+    fn chain(&self, stage: &Stage) -> anyhow::Result<ChainOptions> {
+        Ok(ChainOptions {
+            folders: self.transport.cni_folders()?,
+            is_conf_dir_given: self.transport.has_cni_conf_dir(),
+            program: std::env::current_exe().context("cannot find this program's file")?,
+            pods_dir: stage.data_dir.join("pods"),
+            // The kubelet finds out whether it is the first of the machine.
+            pins_all_pods: false,
+        })
+    }
 }
 
 /// Names the flags whose work a CRI runtime does by its own configuration.
@@ -158,6 +174,12 @@ fn check_for_cri(config: &kubelet::Config) -> anyhow::Result<()> {
     let usual = CniOptions::default();
     let is_usual =
         |cni: &CniOptions| cni.conf_dir == usual.conf_dir && cni.bin_dirs == usual.bin_dirs;
+    if config.network.cni.is_none() && config.network.chain.iter().any(|it| !is_usual(&it.folders))
+    {
+        logging::warn!(
+            "with --container-runtime-endpoint, --cni-conf-dir and --cni-bin-dir have no effect"
+        );
+    }
     anyhow::ensure!(
         config.network.cni.as_ref().is_none_or(is_usual),
         "with --container-runtime-endpoint the runtime calls the CNI plugins: name their folders \
@@ -174,13 +196,20 @@ pub(crate) struct Proxy<'a> {
     pub(crate) footprint: &'a Footprint,
     /// The DNS server of this process, if it has one.
     pub(crate) dns_server: Option<SocketAddr>,
+    pub(crate) has_wireguard: bool,
     pub(crate) cluster_ports: proxy::ClusterPorts,
+    pub(crate) has_plugin: bool,
+    pub(crate) serves_services: bool,
+    pub(crate) enforces_policies: bool,
 }
 
 impl Proxy<'_> {
     pub(crate) fn start(self, stage: &Stage, context: &Context) -> anyhow::Result<()> {
         let context = context.with_own_metrics();
-        monitoring::expose(stage, &PROXY, &context)?;
+        // A real kube-proxy needs that port.
+        if self.serves_services {
+            monitoring::expose(stage, &PROXY, &context)?;
+        }
         let config = proxy::Config {
             node_name: self.node_name.to_owned(),
             cluster_cidr: self.ranges.cluster,
@@ -190,7 +219,11 @@ impl Proxy<'_> {
             dns_server: self.dns_server,
             is_master: self.is_master,
             wireguard_link: Some(self.footprint.bridge.clone() + pod_network::WIREGUARD_SUFFIX),
+            has_wireguard: self.has_wireguard,
             cluster_ports: self.cluster_ports,
+            has_plugin: self.has_plugin,
+            serves_services: self.serves_services,
+            enforces_policies: self.enforces_policies,
         };
 
         // A kernel that cannot take the table ends the process, even if the node is Ready first.
@@ -215,6 +248,8 @@ pub(crate) struct DnsServer<'a> {
     pub(crate) pod_cidr: IpRanges,
     /// `None` for the node's address on its bridge.
     pub(crate) listen: Option<IpAddr>,
+    /// The proxy of this process lets only pods and nodes reach that address.
+    pub(crate) is_filtered: bool,
 }
 
 impl DnsServer<'_> {
@@ -255,10 +290,23 @@ impl DnsServer<'_> {
             service_cidr: self.ranges.service,
             service: dns_service(self.ranges)?,
             listen: self.listen.unwrap_or(on_bridge),
+            is_filtered: self.is_filtered,
             resolv_conf: None,
             custom: dns::Custom::default(),
         })
     }
+}
+
+/// On a master of a cluster without the built-in DNS: removes what an earlier run has published.
+pub(crate) fn withdraw_dns(stage: &Stage, context: Context) {
+    stage.supervise("kube-dns", move |stop| {
+        let context = context.separate();
+        async move {
+            stop.run_until_cancelled(dns::withdraw(&context)).await;
+            stop.cancelled().await;
+            Ok::<_, std::convert::Infallible>(())
+        }
+    });
 }
 
 /// Where pods find the cluster's DNS server: by custom the tenth address of the Service range.

@@ -95,6 +95,7 @@ impl Selection {
             rotated: None,
             token_keys,
             is_hub: self == Self::GarbageCollection,
+            provisions_volumes: true,
         };
         controllers.start(stage, &context)
     }

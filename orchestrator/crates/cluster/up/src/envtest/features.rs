@@ -78,6 +78,7 @@ pub(super) fn compatibility(policy: &Policy) -> anyhow::Result<Compatibility> {
             .enable_admission_plugins
             .iter()
             .any(|name| name == OWNER_REFERENCES),
+        is_resource_metrics_disabled: false,
     })
 }
 

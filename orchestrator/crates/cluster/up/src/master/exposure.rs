@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use api::Ips;
 use controller_runtime::view::Node;
+use join::Addon;
 use master_runtime::Context;
 use registry::Registry;
 use registry::builtin_crds::GATEWAY_API;
@@ -15,31 +16,39 @@ use registry::builtin_crds::GATEWAY_API;
 use super::start::Setup;
 use crate::components::Stage;
 use crate::components::control_plane::{
-    RouteUsage, ingress_config, start_cloud_controller, start_ingress,
+    RouteUsage, ingress_config, start_cloud_controller, start_cloud_node_controller, start_ingress,
 };
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Creates the definitions of the Gateway API, if this master serves Gateways.
+/// Creates the definitions of the Gateway API if this master serves Gateways, or deletes the unused
+/// ones if they are switched off.
 pub(super) async fn install_definitions(setup: &Setup<'_>, stage: &Stage, registry: &Registry) {
     let config = setup.config;
     let flags = &setup.config.flags;
-    let serves = config.has_node() && !setup.is_hub && !flags.exposure.no_ingress;
-    if serves && !flags.gateway.no_gateway_definitions {
+    let serves = config.has_node() && !setup.is_hub && !flags.is_disabled(Addon::Ingress);
+    if flags.is_disabled(Addon::GatewayApiCrds) {
+        super::definitions::remove(stage, registry, &GATEWAY_API, "the Gateway API").await;
+    } else if serves {
         super::definitions::install(stage, registry, &GATEWAY_API, "the Gateway API").await;
     }
 }
 
 /// Starts both. If one is switched off, the addresses that it published in an earlier run are
-/// withdrawn. Requests are counted in `traffic`, which the result reports.
+/// withdrawn. Requests are counted in `reports`, which the result reports.
 pub(super) fn start(
     setup: &Setup<'_>,
     context: &Context,
     stage: &Stage,
-    traffic: Arc<ingress::Traffic>,
+    reports: Arc<ingress::Reports>,
 ) -> Arc<RouteUsage> {
-    let flags = setup.config.flags.exposure;
-    let ingress = master_ingress_config(setup, Arc::clone(&traffic));
+    let flags = &setup.config.flags;
+    let flags = flags::Exposure {
+        no_ingress: flags.is_disabled(Addon::Ingress),
+        no_cloud_controller: flags.is_disabled(Addon::ServiceLb),
+        ..flags.exposure
+    };
+    let ingress = master_ingress_config(setup, Arc::clone(&reports));
     let ingress_has_ports =
         (!flags.no_ingress).then(|| start_ingress(stage, context.separate(), ingress.clone()));
     start_load_balancers(setup, context, stage, async move {
@@ -52,10 +61,10 @@ pub(super) fn start(
     let context = context.separate();
     let node_ip = setup.node_ip;
     stage.supervise("cleanup", move |_| clean_up(context.clone(), flags, ingress.clone(), node_ip));
-    Arc::new(RouteUsage(traffic))
+    Arc::new(RouteUsage(reports))
 }
 
-fn master_ingress_config(setup: &Setup<'_>, traffic: Arc<ingress::Traffic>) -> ingress::Config {
+fn master_ingress_config(setup: &Setup<'_>, reports: Arc<ingress::Reports>) -> ingress::Config {
     let flags = &setup.config.flags.ingress_clients;
     let cluster = &setup.membership.settings;
     // A plugin may give a pod the address that the masters would trust.
@@ -64,16 +73,22 @@ fn master_ingress_config(setup: &Setup<'_>, traffic: Arc<ingress::Traffic>) -> i
         logging::warn!("--ingress-preserve-client-ip has no effect with a CNI plugin");
     }
 
+    // WireGuard encrypts only what goes to an address of the pod network.
+    let has_wireguard = matches!(cluster.transport, join::Transport::Wireguard { .. });
+    let bridge = setup.membership.pod_cidrs().iter().filter_map(|range| range.nth(1));
+
     ingress::Config {
+        pod_network_addresses: if has_wireguard { Ips::first_of_each(bridge) } else { None },
         node_name: Some(setup.config.node_name.clone()),
         is_master: true,
+        is_balancer_disabled: setup.config.flags.is_disabled(Addon::ServiceLb),
         acme: acme_config(&setup.config.flags.acme),
         trusted_proxies: flags.ingress_trusted_proxies.clone(),
         proxy_protocol: flags.ingress_proxy_protocol,
         accepts_relays: flags.ingress_preserve_client_ip && !has_plugin,
         access_log_dir: Some(setup.config.data_dir.join(kubelet::ACCESS_LOG_DIR)),
         logs_by_default: flags.ingress_access_log,
-        traffic,
+        reports,
         ..ingress_config(
             setup.config.flags.exposure.ingress,
             setup.ranges,
@@ -110,6 +125,9 @@ pub(super) fn start_for_other_nodes(
         }
     });
     start_load_balancers(setup, &context, stage, has_node.clone().cancelled_owned());
+    if setup.membership.settings.is_disabled(Addon::Dns) {
+        return Ok(());
+    }
     stage.supervise("kube-dns", move |stop| {
         let has_node = has_node.clone();
         let publishing = dns::publish(context.separate().into(), dns.clone(), None);
@@ -123,21 +141,29 @@ pub(super) fn start_for_other_nodes(
     Ok(())
 }
 
-/// Starts the cloud controller unless it is switched off. The pod network makes the routes.
+/// Starts those parts of the cloud controller that are not turned off. The pod network makes the routes.
 fn start_load_balancers(
     setup: &Setup<'_>,
     context: &Context,
     stage: &Stage,
     ready: impl Future<Output = ()> + Send + 'static,
 ) {
-    if setup.config.flags.exposure.no_cloud_controller {
-        return;
-    }
+    let flags = &setup.config.flags;
     let name = setup.config.node_name.clone();
     let node_ip = setup.node_ip;
     let metric = setup.footprint.metric;
     let provider = move || cloud::Local::new(&name, node_ip.primary(), metric).with_routes(false);
-    start_cloud_controller(stage, context.separate(), provider, setup.ranges.cluster, ready);
+    let context = context.separate();
+    if !flags.is_disabled(Addon::ServiceLb) {
+        return start_cloud_controller(stage, context, provider, setup.ranges.cluster, ready);
+    }
+
+    // The former switch also serves clusters without a cloud, so it leaves the Nodes as they are.
+    let is_for_cloud = flags.addons.disable.contains(&Addon::CloudController);
+    if is_for_cloud || !flags.exposure.no_cloud_controller {
+        let provider = (!is_for_cloud).then(|| Arc::new(provider()) as Arc<dyn cloud::Provider>);
+        start_cloud_node_controller(stage, context, provider);
+    }
 }
 
 /// Retries [`withdraw`] until it succeeds, and returns when the context stops.

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use admin::datastore::backend::{Backend, NotAdmitted, Waiting, is_out_of_reach};
+use admin::datastore::backend::{Backend, NotAdmitted, StopReason, Waiting, is_out_of_reach};
 use admin::datastore::member_file::{MemberFile, MemberState};
 use admin::datastore::{secrets_encrypt, shared_keys};
 use admin::members::{LocalMember, Rejoin};
@@ -63,7 +63,7 @@ use user_client::kubeconfig::{self, Caller, Entry};
 use self::keys::LiveKeys;
 use self::start::{Listeners, Ready, Setup};
 use crate::components::stages::Stages;
-use crate::failure::{StoreStopped, is_for_lack_of_quorum, is_for_lack_of_space};
+use crate::failure::{StoreNeedsRepair, StoreStopped, is_for_lack_of_quorum, is_for_lack_of_space};
 use crate::reach::MasterAddresses;
 use crate::{Outcome, security, stall};
 
@@ -73,7 +73,7 @@ const STORE_RETRY: Duration = Duration::from_secs(1);
 fn waiting_for_space() -> String {
     format!(
         "the store is at its quota and takes no write; waiting for `{}` here, and likewise on \
-         each other master",
+         each other master; if that frees too little, first raise --store-quota",
         advice::command!("defrag")
     )
 }
@@ -116,12 +116,16 @@ impl RunDependencies {
     /// Waits until the embedded store has stopped, or must stop because it runs elsewhere too.
     async fn store_failed(&self, data: &DataDir) -> anyhow::Error {
         let reason = tokio::select! {
-            reason = self.backend.failed() => reason,
+            reason = self.backend.stopped() => reason,
+            never = self.backend.follow_quota(data.path()) => match never {},
             duplicate = self.member.watch_for_holder(&self.backend.store) => return duplicate.into(),
         };
         match reason {
-            Some(reason) => StoreStopped { reason, log: data.path().join(LOG_FILE) }.into(),
-            None => self.member.removed(),
+            StopReason::Failed(reason) => {
+                StoreStopped { reason, log: data.path().join(LOG_FILE) }.into()
+            }
+            StopReason::Repair => StoreNeedsRepair.into(),
+            StopReason::Removed => self.member.removed(),
         }
     }
 }
@@ -233,7 +237,9 @@ impl<'a> Master<'a> {
         self.had_store = true;
         let outcome = Box::pin(self.run(&run, progress)).await;
         let outcome = match outcome {
-            Err(error) if error.is::<Rejoin>() => Ok(Outcome::Restart(error.to_string())),
+            Err(error) if error.is::<Rejoin>() || error.is::<StoreNeedsRepair>() => {
+                Ok(Outcome::Restart(error.to_string()))
+            }
             Err(error) if run.member.has_others() && is_for_lack_of_quorum(&error) => {
                 Ok(Outcome::Restart(format!("the store was out of reach ({error:#})")))
             }
@@ -300,6 +306,10 @@ impl<'a> Master<'a> {
                 return self.stop_without_components(mode, progress).await;
             }
         };
+        let given = flags.store.member.given_quota();
+        if let Some(warning) = run.backend.record_given_quota(data_dir, given).await {
+            progress.warn(&warning);
+        }
 
         // Another master has turned dual stack on, which needs further sockets and addresses.
         let stored = Ranges::of(&membership.settings);
@@ -390,14 +400,14 @@ impl<'a> Master<'a> {
         };
 
         let stages = Stages::new(config, self.ranges, self.was_ready);
-        let log = data_dir.join(LOG_FILE);
-        let is_ready = Cell::new(false);
+        let (log, is_ready) = (data_dir.join(LOG_FILE), Cell::new(false));
         let start = async {
             let ready = tokio::select! {
                 started = Box::pin(setup.start(&stages, store, &self.listeners, progress)) => started?,
                 never = stall::report(&log) => match never {},
             };
             is_ready.set(true);
+            config.record_settings();
             notify::ready(ready.headline());
             if self.was_ready {
                 progress.print(&format!("{} again after {}.", ready.headline(), progress.total()));
@@ -600,8 +610,7 @@ async fn start_store(
         StoreConfig::Embedded(listen) => {
             let peering = member.peering().await?;
             let dir = &config.data_dir;
-            let metrics = config.flags.metrics;
-            let backend = Backend::embed(listen, pki, dir, &peering, metrics).await?;
+            let backend = Backend::embed(listen, pki, dir, &peering, &config.flags).await?;
             progress.done("store", &listen.url);
             if !listen.tls {
                 progress.warn("the store listens without TLS: every local user can read and change everything");

@@ -47,7 +47,7 @@ pub(super) fn open(config: &Config, progress: &mut Progress) -> anyhow::Result<O
     if let StoreConfig::Embedded(listen) = &config.store {
         wanted.push(("store", "--store-listen", port(LOOPBACK, listen.address)));
     }
-    if config.has_node() && !flags.exposure.no_ingress {
+    if config.has_node() && !flags.is_disabled(join::Addon::Ingress) {
         let ingress = flags.exposure.ingress;
         let is_named = host::named::name_of(&config.data_dir).is_some();
         let at = |number: u16| {

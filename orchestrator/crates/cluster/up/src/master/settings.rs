@@ -2,10 +2,10 @@
 //!
 //! | setting | on a cluster of one | with more machines |
 //! |---|---|---|
-//! | ranges, domain, `--no-network` | follows the flags | a flag that contradicts is refused |
+//! | ranges, domain | follows the flags | a flag that contradicts is refused |
 //! | the ranges of a second IP family | follows the flags | any master may add them |
 //! | `--tls-san` | follows the flags | every master adds to it |
-//! | `--pod-network` and its port, `--api-vip`, `--profile` | stays until a flag changes it | any master may edit it |
+//! | `--pod-network` and its port, `--disable network`, `--api-vip`, `--profile` | stays until a flag changes it | any master may edit it |
 //! | those of `shared_flags` | follows the flags | any master may edit it |
 //!
 //! [`join::cluster_flags`] says what an edit is.
@@ -26,7 +26,9 @@ use flags::config::Config;
 use host::progress::Progress;
 use host::ranges::Ranges;
 use host::record::Record;
-use join::cluster_flags::{API_VIP, ClusterFlags, POD_NETWORK, VXLAN_PORT, Values, WIREGUARD_PORT};
+use join::cluster_flags::{
+    API_VIP, ClusterFlags, NO_NETWORK, POD_NETWORK, VXLAN_PORT, Values, WIREGUARD_PORT,
+};
 use join::version::{self, Version};
 use join::{Membership, Settings, Transport};
 use join::{network_features, security};
@@ -235,8 +237,8 @@ impl Start<'_> {
         let is_edited =
             |flag: &str| self.given.get(flag).is_some_and(|own| last.get(flag) != Some(own));
         let is_transport_edited =
-            [POD_NETWORK, VXLAN_PORT, WIREGUARD_PORT].into_iter().any(is_edited);
-        if !is_transport_edited && new.transport != Transport::Cni {
+            [NO_NETWORK, POD_NETWORK, VXLAN_PORT, WIREGUARD_PORT].into_iter().any(is_edited);
+        if !is_transport_edited {
             new.transport = stored.transport;
         }
         if !is_edited(API_VIP) {
@@ -272,14 +274,7 @@ fn check_fixed(new: &Settings, stored: &Settings) -> anyhow::Result<()> {
         agree("--cluster-cidr", new.cluster_cidr, stored.cluster_cidr)?;
         agree("--service-cidr", new.service_cidr, stored.service_cidr)?;
     }
-    agree("--cluster-domain", &new.domain, &stored.domain)?;
-    ensure!(
-        (new.transport == Transport::Cni) == (stored.transport == Transport::Cni),
-        "this master has {}, and the cluster {}; leave the flag out",
-        as_flags(new.transport),
-        as_flags(stored.transport)
-    );
-    Ok(())
+    agree("--cluster-domain", &new.domain, &stored.domain)
 }
 
 /// A master that joins does not change the network by the way.
@@ -320,7 +315,7 @@ fn as_flags(transport: Transport) -> String {
         Transport::Vxlan { port, .. } => format!("--pod-network vxlan --vxlan-port {port}"),
         Transport::Wireguard { port } => format!("--pod-network wireguard --wireguard-port {port}"),
         Transport::Direct => "--pod-network direct".to_owned(),
-        Transport::Cni => "--no-network".to_owned(),
+        Transport::Cni => "--disable network".to_owned(),
     }
 }
 
@@ -376,6 +371,25 @@ pub(super) mod tests {
         let lines = settings.overruled(|_| true);
         assert!(lines[1].starts_with("first is started with --pod-network vxlan"), "{lines:?}");
         assert!(settings.overruled(|master| master != "first").is_empty());
+    }
+
+    #[test]
+    fn any_master_turns_the_built_in_network_off_or_on_and_a_restart_does_not_undo_it() {
+        assert!(start(Some(&first()), "--disable network", MasterRole::Joined).is_err());
+        let mut settings = first();
+        for (flags, role, has_plugin) in [
+            ("", MasterRole::First, false),
+            ("", MasterRole::Joined, false),
+            ("--disable network", MasterRole::Joined, true),
+            ("", MasterRole::First, true),
+            ("--pod-network direct", MasterRole::First, false),
+            ("--no-network", MasterRole::Joined, false),
+        ] {
+            settings = start(Some(&settings), flags, role).expect("no refusal");
+            assert_eq!(settings.transport == Transport::Cni, has_plugin, "{flags}");
+        }
+        let lines = settings.overruled(|_| true);
+        assert!(lines[0].starts_with("joined is started with --disable network"), "{lines:?}");
     }
 
     #[test]

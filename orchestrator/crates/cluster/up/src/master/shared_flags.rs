@@ -15,11 +15,13 @@ use api::x509;
 use base::duration;
 use flags::config::Config;
 use flags::{Access, AcmeFlags, HistoryFlags, SigningFlags, Up};
-use join::Settings;
-use join::cluster_flags::{API_PORT, API_VIP, POD_NETWORK, VXLAN_PORT, Values, WIREGUARD_PORT};
+use join::addons::{self, DISABLE, NO_CLOUD_CONTROLLER};
+use join::cluster_flags::{
+    API_PORT, API_VIP, NO_NETWORK, POD_NETWORK, VXLAN_PORT, Values, WIREGUARD_PORT,
+};
+use join::{Settings, Transport};
 use store_client::{Store, StoreError};
 
-const NO_CLOUD_CONTROLLER: &str = "no-cloud-controller";
 const NODE_GRACE_PERIOD: &str = "node-monitor-grace-period";
 const MEMBER_GRACE_PERIOD: &str = "member-grace-period";
 const HISTORY_RETENTION: &str = "history-retention";
@@ -55,6 +57,7 @@ pub(super) fn given(flags: &Up) -> anyhow::Result<Values> {
         (POD_NETWORK, pod_network.map(str::to_owned)),
         (VXLAN_PORT, vxlan_port.map(|port| port.to_string())),
         (WIREGUARD_PORT, wireguard_port.map(|port| port.to_string())),
+        (DISABLE, flags.addons.given()),
         (API_VIP, flags.vip.given()),
         (API_PORT, Some(flags.api.api_port.to_string())),
     ];
@@ -64,6 +67,7 @@ pub(super) fn given(flags: &Up) -> anyhow::Result<Values> {
             NO_CLOUD_CONTROLLER,
             (no_cloud || is_named(NO_CLOUD_CONTROLLER)).then_some(Value::Bool(no_cloud)),
         ),
+        (NO_NETWORK, (flags.transport.requested(None) == Transport::Cni).then_some(true.into())),
         (OIDC, given_oidc(&flags.api.access)?),
         (ACME, given_acme(&flags.acme)?),
     ];
@@ -120,6 +124,7 @@ pub(super) fn effective(own: &Config, values: &Values) -> anyhow::Result<Config>
     let flags = &mut config.flags;
     flags.exposure.no_cloud_controller =
         values.get(NO_CLOUD_CONTROLLER) == Some(&Value::Bool(true));
+    flags.addons.disable = addons::disabled(values).into_iter().collect();
     flags.controllers.node_monitor_grace_period = time(NODE_GRACE_PERIOD);
     flags.hub.member_grace_period = time(MEMBER_GRACE_PERIOD);
     flags.api.history = HistoryFlags::with_retention(time(HISTORY_RETENTION));
@@ -234,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_master_without_flags_runs_with_those_of_another() {
-        let flags = "--no-cloud-controller --node-monitor-grace-period 90s --history-retention 0 \
+        let flags = "--disable dns,kube-proxy --no-cloud-controller --node-monitor-grace-period 90s --history-retention 0 \
             --member-grace-period 5s --compaction-interval 7 --cluster-signing-duration 48h \
             --oidc-issuer-url https://id.test --oidc-client-id c --oidc-groups-claim g \
             --oidc-groups-prefix p --oidc-username-claim u --oidc-username-prefix q \

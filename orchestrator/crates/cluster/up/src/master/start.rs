@@ -7,11 +7,12 @@ use api::{Ips, Key};
 use controller_runtime::Cache;
 use controller_runtime::view::Namespace;
 use flags::config::{Config, StoreConfig};
+use flags::monitoring::{DNS, Job, PROXY, STORE};
 use host::footprint::Footprint;
 use host::progress::Progress;
 use host::ranges::Ranges;
 use host::{addresses, bind, data_dir, share};
-use join::{Membership, Transport};
+use join::{Addon, Membership, Transport};
 use master_runtime::Context;
 use pki::Pki;
 use registry::Registry;
@@ -22,7 +23,7 @@ use super::settings::Follower;
 use super::{exposure, federating, pushed_images, range_change, reserve, tunnels, vip};
 use crate::components::api_server::{ApiServer, OnMaster};
 use crate::components::control_plane::{Controllers, start_scheduler};
-use crate::components::node::NodeKeys;
+use crate::components::node::{NodeKeys, withdraw_dns};
 use crate::components::stages::Stages;
 use crate::components::task_report::{self, Destination};
 use crate::components::{Stage, access, new_registry, wait_until};
@@ -107,6 +108,7 @@ impl Setup<'_> {
             signer: self.pki.signer(),
             token_keys: self.pki.token_keys.clone(),
             is_hub: self.is_hub,
+            provisions_volumes: !config.flags.is_disabled(Addon::LocalStorage),
         };
         // The queues of the federation are measured with those of the controllers.
         let of_controllers = context.with_own_metrics();
@@ -122,8 +124,10 @@ impl Setup<'_> {
         // Not supervised: the service shares its state with the store's continuous backup.
         control.spawn("backups", Arc::clone(self.backups).run(local, of_controllers.separate()));
         let pods = self.ranges.cluster.primary();
-        let is_embedded = config.has_embedded_store();
-        monitoring::start_discovery(control, context.separate().into(), pods, is_embedded);
+        monitoring::start_discovery(control, context.separate().into(), pods, self.absent_jobs());
+        if self.membership.settings.is_disabled(Addon::Dns) {
+            withdraw_dns(control, context.separate().into());
+        }
         self.start_manifests(control, &context)?;
 
         let api = listeners.api.local_addr()?;
@@ -140,8 +144,8 @@ impl Setup<'_> {
             return Ok(Ready::Cluster);
         };
         super::published::start_for_services(config, &context, control);
-        let traffic = of_controllers.metrics().get();
-        let routes = exposure::start(self, &of_controllers, control, traffic);
+        let reports = of_controllers.metrics().get();
+        let routes = exposure::start(self, &of_controllers, control, reports);
         let state = Box::pin(self.start_node(stages, registry, listener, api, routes)).await?;
         progress.done("node", &state);
         Ok(if state.contains(LACKS_RUNTIME) { Ready::ControlPlane } else { Ready::Cluster })
@@ -168,6 +172,17 @@ impl Setup<'_> {
             listener.local_addr()?.port(),
         )?;
         Box::pin(node.start(stages, &edge, share(listener)?)).await
+    }
+
+    /// The components with metrics that this cluster does not run.
+    fn absent_jobs(&self) -> Vec<&'static Job> {
+        let settings = &self.membership.settings;
+        let jobs = [
+            (&STORE, !self.config.has_embedded_store()),
+            (&PROXY, settings.is_disabled(Addon::KubeProxy)),
+            (&DNS, settings.is_disabled(Addon::Dns)),
+        ];
+        jobs.into_iter().filter_map(|(job, is_absent)| is_absent.then_some(job)).collect()
     }
 
     /// Gives the registry the admission settings of the cluster.
@@ -202,6 +217,7 @@ impl Setup<'_> {
                 name: Some(config.node_name.clone()),
                 ip: Some(self.api_for_machines().ip()),
                 is_store_embedded: config.has_embedded_store(),
+                is_metrics_server_disabled: config.flags.is_disabled(Addon::MetricsServer),
                 admin_paths: vec![self.members.clone()],
                 keys: Some(Arc::clone(self.keys)),
                 guard: config

@@ -7,9 +7,11 @@ use registry::builtin_crds::VOLUME_SNAPSHOTS;
 use super::start::Setup;
 use crate::components::Stage;
 
-/// Creates the definitions, unless they are switched off.
+/// Creates the definitions, or deletes the unused ones if they are switched off.
 pub(super) async fn install_definitions(setup: &Setup<'_>, stage: &Stage, registry: &Registry) {
-    if !setup.is_hub && !setup.config.flags.volume_snapshots.no_volume_snapshot_definitions {
+    if setup.config.flags.is_disabled(join::Addon::VolumeSnapshotCrds) {
+        super::definitions::remove(stage, registry, &VOLUME_SNAPSHOTS, "VolumeSnapshots").await;
+    } else if !setup.is_hub {
         super::definitions::install(stage, registry, &VOLUME_SNAPSHOTS, "VolumeSnapshots").await;
     }
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use api::cluster_dns::METRICS_SUFFIX;
 use api::kinds::endpoints::SKIP_MIRROR;
 use api::kinds::{ENDPOINT_SLICE, ENDPOINTS, SERVICE};
 use api::{HasFamily as _, IpFamily, IpRange, Key, Kind, Object};
@@ -24,7 +25,7 @@ use controller_runtime::exposure::address_of;
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Node, SERVICE_NAME_LABEL, Service};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
-use flags::monitoring::{DNS, JOBS, Job, STORE};
+use flags::monitoring::{DNS, JOBS, Job};
 use kubelet::CONTROL_PLANE;
 use registry::{DeleteOptions, Subresource};
 
@@ -46,10 +47,10 @@ type Targets = BTreeMap<IpAddr, Option<String>>;
 pub(super) async fn publish(
     context: Context,
     pods: IpRange,
-    has_store: bool,
+    absent: Vec<&'static Job>,
 ) -> Result<(), Infallible> {
     let term = async |term: CancellationToken| {
-        let (publisher, work) = Publisher::new(&context, pods, has_store);
+        let (publisher, work) = Publisher::new(&context, pods, absent.clone());
         if term.run_until_cancelled(context.caches.synced()).await.is_some() {
             controller::run_described_by(describe, &publisher, &work, &context.api(NAME), term)
                 .await;
@@ -60,12 +61,15 @@ pub(super) async fn publish(
 }
 
 /// Removes what [`publish`] has made, once. A master that still has the flag makes it again.
-pub(super) async fn withdraw_all(context: Context) -> Result<(), Infallible> {
+pub(super) async fn withdraw_all(
+    context: Context,
+    absent: Vec<&'static Job>,
+) -> Result<(), Infallible> {
     let api = context.api(NAME);
     let stop = context.token();
     let all = async {
         for job in JOBS {
-            while let Err(error) = Box::pin(withdraw(job, &api)).await {
+            while let Err(error) = Box::pin(withdraw(job, absent.contains(&job), &api)).await {
                 logging::debug!(%error, "cannot remove the Service of {}'s metrics", job.name);
                 tokio::time::sleep(RETRY).await;
             }
@@ -81,25 +85,29 @@ struct Publisher {
     services: Cache<Service>,
     slices: Cache<EndpointSlice>,
     pods: IpRange,
-    /// The store is the embedded one.
-    has_store: bool,
+    /// The jobs that the cluster does not run.
+    absent: Vec<&'static Job>,
 }
 
 impl Publisher {
-    fn new(context: &Context, pods: IpRange, has_store: bool) -> (Self, WorkQueue<usize>) {
+    fn new(
+        context: &Context,
+        pods: IpRange,
+        absent: Vec<&'static Job>,
+    ) -> (Self, WorkQueue<usize>) {
         let caches = &context.caches;
         let work = WorkQueue::default();
         let nodes = caches.get();
         let services = caches.get();
         let slices = caches.get();
-        let this = Self { nodes, services, slices, pods, has_store };
+        let this = Self { nodes, services, slices, pods, absent };
         for kind in [&*SERVICE, &*ENDPOINTS, &*ENDPOINT_SLICE] {
             let work = work.clone();
             caches.any(kind).subscribe_meta(Box::new(move |old, new| {
                 let Some(meta) = new.or(old).filter(|meta| meta.namespace == NAMESPACE) else {
                     return;
                 };
-                let service = meta.name.strip_suffix("-metrics").unwrap_or(&meta.name);
+                let service = meta.name.strip_suffix(METRICS_SUFFIX).unwrap_or(&meta.name);
                 JOBS.iter().position(|job| job.service == service).inspect(|job| work.add(*job));
             }));
         }
@@ -160,9 +168,12 @@ impl Controller<Api> for Publisher {
 
     async fn reconcile(&self, index: &usize, api: &Api) -> Result<Next, Error> {
         let job = JOBS[*index];
+        if self.absent.contains(&job) {
+            return Box::pin(withdraw(job, true, api)).await.map(|()| Next::Await);
+        }
+
         let key = Key::namespaced(NAMESPACE, job.service);
         let is_ours = match self.services.get(&key) {
-            _ if *job == STORE && !self.has_store => false,
             Some(service) => service.spec.selector.is_empty(),
             None => *job != DNS,
         };
@@ -190,7 +201,7 @@ impl Controller<Api> for Publisher {
     }
 }
 
-async fn withdraw(job: &Job, api: &Api) -> Result<(), Error> {
+async fn withdraw(job: &Job, is_absent: bool, api: &Api) -> Result<(), Error> {
     let key = Key::namespaced(NAMESPACE, job.service);
     let now = &DeleteOptions::default();
     let slice = api.get(&ENDPOINT_SLICE, &slice_key(job)).await?;
@@ -201,7 +212,8 @@ async fn withdraw(job: &Job, api: &Api) -> Result<(), Error> {
     if service.is_none_or(|service| service.label(MANAGED_BY) == Some(NAME)) {
         api.delete(&SERVICE, &key, now).await?;
         api.delete(&ENDPOINTS, &key, now).await?;
-    } else {
+    } else if !(is_absent && *job == DNS) {
+        // Without the built-in DNS, `kube-dns` is deleted as a whole, and must not come back.
         let without_port = |service: &mut Object| {
             let ports = service.items("/spec/ports").iter();
             let ports = ports.filter(|port| port["name"] != job.port_name).cloned();
@@ -284,7 +296,7 @@ fn port(job: &Job) -> Value {
 }
 
 fn slice_key(job: &Job) -> Key {
-    Key::namespaced(NAMESPACE, format!("{}-metrics", job.service))
+    Key::namespaced(NAMESPACE, format!("{}{METRICS_SUFFIX}", job.service))
 }
 
 /// The slice that lists the API servers.

@@ -39,17 +39,20 @@ pub(crate) fn expose(stage: &Stage, job: &Job, context: &Context) -> anyhow::Res
 }
 
 /// On a master: keeps the jobs' Services, or without the flag removes those of an earlier run.
+/// The cluster does not run the `absent` jobs.
 pub(crate) fn start_discovery(
     stage: &Stage,
     context: Context,
     pods: api::IpRange,
-    has_embedded_store: bool,
+    absent: Vec<&'static Job>,
 ) {
     if stage.metrics.expose_metrics {
         stage.supervise("discovery of metrics", move |_| {
-            discovery::publish(context.clone(), pods, has_embedded_store)
+            discovery::publish(context.clone(), pods, absent.clone())
         });
     } else {
-        stage.supervise("discovery of metrics", move |_| discovery::withdraw_all(context.clone()));
+        stage.supervise("discovery of metrics", move |_| {
+            discovery::withdraw_all(context.clone(), absent.clone())
+        });
     }
 }

@@ -15,9 +15,6 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::Full;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -32,6 +29,7 @@ use controller_runtime::Context;
 use metrics::{Checks, HEALTH_ENDPOINTS};
 use pki::jwt::SigningKeys;
 use registry::Actor;
+use streams::http1::{self, ServeOptions};
 
 /// Further clients wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
@@ -134,13 +132,16 @@ impl Server {
             Some(security) => Either::Left(security.acceptor().accept(stream).await?),
             None => Either::Right(stream),
         };
-        let service = service_fn(|request: http::Request<hyper::body::Incoming>| {
+        let options = ServeOptions {
+            keep_alive: false,
+            buffer_bytes_max: Some(HEAD_BYTES_MAX),
+            ..ServeOptions::default()
+        };
+        let serving = http1::serve(stream, options, move |request| {
             let server = Arc::clone(&self);
-            async move { Ok::<_, Infallible>(server.handle(&request.into_parts().0).await) }
+            async move { server.handle(&request.into_parts().0).await }
         });
-        let mut http = http1::Builder::new();
-        http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
-        Ok(http.serve_connection(TokioIo::new(stream), service).await?)
+        Ok(serving.await?)
     }
 
     async fn handle(&self, head: &Parts) -> Response<Full<Bytes>> {

@@ -114,7 +114,7 @@ pub(super) async fn handle(
         // Without `Retry-After`, which would keep every client's discovery waiting.
         return Err(Status::new(503, "ServiceUnavailable", "service unavailable"));
     }
-    let slot = server.pools.long_running_permit(actor)?;
+    let slot = server.limits.pools.long_running_permit(actor)?;
     let upgrade = Upgrade::take(&mut head);
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     let body = body.map_err(std::io::Error::other).boxed_unsync();
@@ -172,7 +172,7 @@ async fn send(
     tls.client_auth_cert_resolver = Arc::clone(&server.credentials.now().front_proxy);
     let tls = Tls { connector: Arc::new(tls).into(), name: host.try_into()?, verifies };
     let stream = server.registry.dialer().dial(&endpoints, Some(&tls)).await?;
-    Ok(Box::pin(Exchange::over(stream, request)).await?)
+    Ok(Exchange::over(stream, request).await?)
 }
 
 /// Sets the `X-Remote-*` headers. The client's own are not [forwarded](proxy::forwarded).

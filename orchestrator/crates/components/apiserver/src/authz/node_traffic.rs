@@ -10,7 +10,7 @@ use super::Authorizer;
 use crate::machines::has_joined;
 use api::kinds::{NAMESPACE, NODE, POD};
 use api::validate::error::text;
-use api::{HasFamily as _, IpRange, Key, Object, Status, WIREGUARD_KEY};
+use api::{IpRange, Key, Object, Status, WIREGUARD_KEY};
 use join::{Settings, Transport};
 use registry::{Attempt, codec};
 
@@ -129,17 +129,20 @@ impl Authorizer {
         if own.as_ref().is_some_and(|own| is_in_range_of(own, ip)) {
             return Ok(None);
         }
-        let reserved = self.cluster_ranges().await?;
+        let mut reserved = self.cluster_ranges().await?;
         if pod.flag("/spec/hostNetwork") {
             return Ok(reserved.why(ip).map(str::to_owned));
         }
         let range = own.as_ref().and_then(|own| own.text("/spec/podCIDR"));
         let range = range.and_then(IpRange::lenient);
         match (&reserved.settings, range) {
-            (Some(Settings { transport: Transport::Cni, cluster_cidr, .. }), _) => {
-                // A plugin may add a family that the cluster has no range for.
-                if cluster_cidr.get(ip.family()).is_some_and(|range| !range.contains(ip)) {
-                    return Ok(Some(format!("it is outside the cluster's range {cluster_cidr}")));
+            (Some(settings @ Settings { transport: Transport::Cni, .. }), _) => {
+                // A plugin may have a pool of its own, so only the addresses of others are refused.
+                if !settings.cluster_cidr.contains(ip) {
+                    reserved.masters = self.master_addresses(settings).await?;
+                    if let Some(why) = reserved.why(ip) {
+                        return Ok(Some(why.to_owned()));
+                    }
                 }
             }
             (settings, Some(primary)) => {
@@ -155,6 +158,10 @@ impl Authorizer {
             (_, None) => {}
         }
         let taken = |other: &Object| {
+            let mut held = other.items("/status/addresses").iter();
+            if held.any(|entry| parse_ip(text(entry, "address")) == Some(ip)) {
+                return Some(format!("node {:?} has it", other.name()));
+            }
             is_in_range_of(other, ip).then(|| format!("it is in the range of {:?}", other.name()))
         };
         self.find_in_other_nodes(node, &[ip], taken).await

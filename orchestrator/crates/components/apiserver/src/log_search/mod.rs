@@ -33,7 +33,7 @@ use self::node::{Merged, Replies};
 use super::dispatch::Server;
 use super::respond::{self, Body};
 use super::route::{self, Target};
-use super::{kubelets, pools};
+use super::{kubelets, limits};
 
 /// Searches that ask the nodes at a time. Others wait for their turn, and then get a 429.
 const SEARCHES_MAX: usize = 8;
@@ -114,8 +114,8 @@ pub(super) async fn handle(
 
 async fn search(server: Arc<Server>, actor: &Actor, query: Query) -> Result<Body, Status> {
     let owner = Owner::of(actor);
-    let follower = query.follow.then(|| pools::take(&server.log_searches.followers, &owner));
-    let permits = (follower.transpose()?, server.pools.long_running_permit(actor)?);
+    let follower = query.follow.then(|| limits::take(&server.log_searches.followers, &owner));
+    let permits = (follower.transpose()?, server.limits.pools.long_running_permit(actor)?);
     let began = nanoseconds(Timestamp::now());
     let (merged, answers) = ask_all(&server, &owner, &query).await?;
     let mut notes = Vec::new();
@@ -174,7 +174,7 @@ async fn ask_all(
 ) -> Result<(Merged, Vec<Answer>), Status> {
     let searches = &server.log_searches.searches;
     let turn = timeout(TURN_TIMEOUT, searches.wait(owner, 1)).await;
-    let _turn = turn.map_err(|_| pools::too_many_requests(searches.refusal(owner), 1))?;
+    let _turn = turn.map_err(|_| limits::too_many_requests(searches.refusal(owner), 1))?;
     // A pattern may take many milliseconds to compile, in which other requests must go on.
     let copy = query.clone();
     tokio::task::spawn_blocking(move || query::compile(copy)).await.map_err(Status::internal)??;

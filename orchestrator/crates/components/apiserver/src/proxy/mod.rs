@@ -41,7 +41,7 @@ pub(super) async fn handle(
     mut head: Parts,
     body: Incoming,
 ) -> Result<Response<Body>, Status> {
-    let slot = server.pools.long_running_permit(actor)?;
+    let slot = server.limits.pools.long_running_permit(actor)?;
     let backend = location::find(server, target).await?;
     let upgrade = Upgrade::take(&mut head);
     let Parts { method, uri, mut headers, .. } = head;

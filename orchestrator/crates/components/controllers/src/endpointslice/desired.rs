@@ -67,7 +67,10 @@ pub(super) fn address_json(endpoint: &Endpoint<'_>) -> Value {
 
 fn with_pod(mut value: Value, endpoint: &Endpoint<'_>) -> Value {
     let TargetRef { kind, namespace, name, uid, .. } = endpoint.target_ref;
-    value["targetRef"] = json!({"kind": kind, "namespace": namespace, "name": name, "uid": uid});
+    if !kind.is_empty() {
+        value["targetRef"] =
+            json!({"kind": kind, "namespace": namespace, "name": name, "uid": uid});
+    }
     for (field, text) in [("hostname", endpoint.hostname), ("nodeName", endpoint.node_name)] {
         if !text.is_empty() {
             value[field] = text.into();

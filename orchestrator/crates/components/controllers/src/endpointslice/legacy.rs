@@ -16,7 +16,7 @@ use super::{enqueue_services, is_managed_by, mirror, report};
 use crate::enqueue::enqueue_object;
 use crate::write::{set_annotation, set_list};
 use api::kinds::ENDPOINTS;
-use api::{Key, Object};
+use api::{Key, Object, cluster_dns};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::discovery::{Endpoint, EndpointSlice, Endpoints, SubsetsDigest};
 use controller_runtime::view::{Index, Pod, Service};
@@ -52,6 +52,7 @@ impl EndpointsController {
 
         this.endpoints.subscribe(enqueue_object(&work));
         enqueue_services(&this.slices, mirror::MANAGER, &work);
+        enqueue_services(&this.slices, cluster_dns::MANAGER, &work);
 
         let orphans = Arc::clone(&this.orphans);
         let endpoints = this.endpoints.clone();
@@ -71,7 +72,14 @@ impl EndpointsController {
     /// Creates or updates a Service's Endpoints from its pods.
     async fn publish(&self, service: &Service, pods: &[Arc<Pod>], api: &Api) -> Result<(), Error> {
         let key = service.meta.key();
-        let desired = DesiredEndpoints::new(service, pods);
+        let mut dns_slices = self.slices.by(Index::Service, &key.to_string());
+        dns_slices.retain(|slice| is_managed_by(slice, cluster_dns::MANAGER));
+        let mut desired = DesiredEndpoints::new(service, pods);
+        // The built-in DNS server stands in for CoreDNS's pods, also for clients that read no slices.
+        if service.meta.namespace == cluster_dns::NAMESPACE {
+            dns_slices.iter().for_each(|slice| desired.add_slice(slice));
+        }
+
         let (written, reason, what) = match self.endpoints.get(&key) {
             Some(cached) if desired.matches(&cached) => return Ok(()),
             Some(_) => {
@@ -202,6 +210,16 @@ impl<'a> DesiredEndpoints<'a> {
             labels: desired::labels(service, &[(OWNER_LABEL, EndpointsController::NAME)]),
             subsets: subsets.collect(),
             is_truncated: listed.next().is_some(),
+        }
+    }
+
+    fn add_slice(&mut self, slice: &'a EndpointSlice) {
+        let mut ports = slice.ports.clone();
+        for port in ports.iter_mut().filter_map(Value::as_object_mut) {
+            port.retain(|_, value| *value != "");
+        }
+        if !slice.endpoints.is_empty() {
+            self.subsets.push((ports, slice.endpoints.iter().collect()));
         }
     }
 

@@ -83,7 +83,11 @@ fn the_ended_and_the_ending_do_not_count() {
 
 #[test]
 fn the_least_loss_goes_first() {
-    let created = |second: u32| json!({"metadata": {"creationTimestamp": format!("2026-01-01T00:00:{second:02}Z")}});
+    let created = |second: u32| {
+        json!({
+            "metadata": {"creationTimestamp": format!("2026-01-01T00:00:{second:02}Z")},
+        })
+    };
     let with = |mut one: Value, other: Value| {
         json_patch::merge(&mut one, &other);
         one

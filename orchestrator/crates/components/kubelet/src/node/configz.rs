@@ -41,7 +41,7 @@ pub(crate) fn configz(shared: &Shared) -> Value {
         "kind": "KubeletConfiguration",
         "allowedUnsafeSysctls": sysctls,
         "cgroupDriver": shared.runtime.cgroup_driver().name(),
-        "cgroupRoot": config.cgroup_root,
+        "cgroupRoot": shared.pods_root,
         "cgroupsPerQOS": true,
         "clusterDNS": Vec::from_iter(config.dns.server),
         "clusterDomain": config.dns.domain,

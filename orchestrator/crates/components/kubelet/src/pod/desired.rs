@@ -234,7 +234,11 @@ mod tests {
 
     #[test]
     fn the_first_rule_that_fits_wins_over_the_policies() {
-        let rule = |action: &str, operator: &str, codes: &[i32]| json!({"action": action, "exitCodes": {"operator": operator, "values": codes}});
+        let rule = |action: &str, operator: &str, codes: &[i32]| {
+            json!({
+                "action": action, "exitCodes": {"operator": operator, "values": codes},
+            })
+        };
         let desired_pod = desired_pod(json!({"restartPolicy": "Always", "containers": [{
             "name": "a", "restartPolicy": "Never",
             "restartPolicyRules": [

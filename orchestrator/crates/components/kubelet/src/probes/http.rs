@@ -5,23 +5,19 @@
 
 use std::io;
 
-use futures_util::future::{Either, select};
 use http::header::{
     ACCEPT, CONNECTION, HOST, HeaderMap, HeaderName, HeaderValue, LOCATION, USER_AGENT,
 };
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Empty};
-use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http_body_util::BodyExt;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use url::Url;
 
 use super::{dial, port};
 use base::tls::unverified;
+use streams::http1::{self, ResponseBody, Stream};
 
 /// At most this much of a response body is read.
 const BODY_BYTES: usize = 10 << 10;
@@ -136,36 +132,21 @@ impl Get {
         }
     }
 
-    async fn round_trip<S>(&self, stream: S) -> Result<(Response, Option<String>), String>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    async fn round_trip(&self, stream: impl Stream) -> Result<(Response, Option<String>), String> {
         let path = &self.url[url::Position::BeforePath..url::Position::AfterQuery];
-        let mut request = Request::get(path).body(Empty::<Bytes>::new()).map_err(text)?;
+        let mut request = Request::get(path).body(String::new()).map_err(text)?;
         *request.headers_mut() = self.headers.clone();
         if !self.headers.contains_key(HOST) {
             let host = HeaderValue::from_str(self.url.authority()).map_err(text)?;
             request.headers_mut().insert(HOST, host);
         }
 
-        let (mut sender, connection) = http1::Builder::new()
-            .ignore_invalid_headers_in_responses(true)
-            .handshake(TokioIo::new(stream))
-            .await
-            .map_err(text)?;
-        let exchange = async {
-            let response = sender.send_request(request).await.map_err(text)?;
-            let location = response.headers().get(LOCATION);
-            let location = location.and_then(|value| value.to_str().ok()).map(str::to_owned);
-            let status = response.status();
-            Ok((Response { status, body: read_body_prefix(response.into_body()).await? }, location))
-        };
-
-        // The connection future drives the I/O, and may finish before the response is read.
-        match select(std::pin::pin!(exchange), std::pin::pin!(connection)).await {
-            Either::Left((outcome, _)) => outcome,
-            Either::Right((_, exchange)) => exchange.await,
-        }
+        let client = http1::connect(stream).ignore_invalid_headers();
+        let response = client.send(request).await.map_err(text)?;
+        let location = response.headers().get(LOCATION);
+        let location = location.and_then(|value| value.to_str().ok()).map(str::to_owned);
+        let status = response.status();
+        Ok((Response { status, body: read_body_prefix(response.into_body()).await? }, location))
     }
 }
 
@@ -173,7 +154,7 @@ fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-async fn read_body_prefix(mut body: Incoming) -> Result<String, String> {
+async fn read_body_prefix(mut body: ResponseBody) -> Result<String, String> {
     let mut bytes = Vec::new();
     while bytes.len() < BODY_BYTES
         && let Some(frame) = body.frame().await

@@ -7,7 +7,6 @@
 mod grpc;
 pub mod http;
 mod schedule;
-mod shim_target;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +23,6 @@ use container_runtime::{PodRuntime, RuntimeError};
 use object_model::ip::join_host_port;
 use pod_spec::budget::Budget;
 pub use schedule::{Schedule, ScheduleUpdate};
-pub use shim_target::{Target, run_probe};
 
 /// The type of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,12 +82,12 @@ pub fn timing(probe: &Probe) -> Timing {
 
 /// A running container, as probes and hooks reach it.
 #[derive(Debug, Clone)]
-pub(crate) struct ProbeTarget {
-    pub(crate) id: String,
-    pub(crate) container: Container,
+pub struct ProbeTarget {
+    pub id: String,
+    pub container: Container,
     /// The pod's IP address.
-    pub(crate) address: IpAddr,
-    pub(crate) runtime: Arc<dyn PodRuntime>,
+    pub address: IpAddr,
+    pub runtime: Arc<dyn PodRuntime>,
 }
 
 /// The result of one probe.
@@ -106,7 +104,7 @@ pub enum ProbeResult {
 }
 
 /// Runs a probe once.
-pub(crate) async fn probe_once(probe: &Probe, target: &ProbeTarget) -> ProbeResult {
+pub async fn probe_once(probe: &Probe, target: &ProbeTarget) -> ProbeResult {
     let limit = timing(probe).timeout;
     let container = &target.container;
     let address = target.address.to_string();
@@ -246,13 +244,13 @@ mod tests {
 
     async fn result(probe: Value) -> ProbeResult {
         let probe = serde_json::from_value(probe).expect("a probe");
-        let target = Target {
+        let target = ProbeTarget {
             id: "c-0".into(),
             container: container(),
             address: IpAddr::from([127, 0, 0, 1]),
-            shim: shim::Shim::at("/nonexistent"),
+            runtime: Arc::new(shim::Shim::at("/nonexistent")),
         };
-        run_probe(&probe, &target).await
+        probe_once(&probe, &target).await
     }
 
     #[test]

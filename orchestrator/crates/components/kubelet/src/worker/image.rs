@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 use controller_runtime::Severity;
 use images::{Image, Login, Reference};
-use object_model::image_name::pushed;
+use object_model::image_name::{pushed, resolution};
 use shim::{ContainerPhase, State};
 
 use super::ManagedPod;
@@ -48,8 +48,8 @@ pub(super) struct ImagePuller {
     backoffs: BTreeMap<String, Backoff>,
     /// By container that waits: the reason and the image of its last event.
     reported: BTreeMap<String, (&'static str, Option<String>)>,
-    /// By container that waits for an image: the image in its spec.
-    awaited: BTreeMap<String, Option<String>>,
+    /// By container that waits for an image: its [`image_to_pull`].
+    awaited: BTreeMap<String, String>,
 }
 
 struct PullResult {
@@ -90,10 +90,10 @@ impl ImagePuller {
         self.backoffs.values_mut().for_each(|backoff| backoff.until_ms = 0);
     }
 
-    /// Ends the waits of the containers whose spec now has another image.
+    /// Ends the waits of the containers that are now to run another image.
     pub(super) fn follow_spec(&mut self, pod: &ManagedPod, plan_state: &mut PlanState) {
-        let is_replaced = |name: &String, image: &mut Option<String>| {
-            pod.container(name).is_some_and(|container| container.image != *image)
+        let is_replaced = |name: &String, image: &mut String| {
+            pod.container(name).is_some_and(|container| image_to_pull(pod, container) != image)
         };
         for (name, _) in self.awaited.extract_if(.., is_replaced) {
             plan_state.waits.remove(&name);
@@ -128,7 +128,7 @@ impl ImagePuller {
 
         match ensured {
             Ok(Some(_)) => self.awaited.remove(name),
-            _ => self.awaited.insert(name.clone(), container.image.clone()),
+            _ => self.awaited.insert(name.clone(), image_to_pull(pod, container).to_owned()),
         };
 
         match ensured {
@@ -175,8 +175,10 @@ impl ImagePuller {
             }
             let Some(source) = volume.image.clone() else { continue };
 
+            let written = source.reference.as_deref().unwrap_or_default();
+            let image = resolve(pod, &resolution::volume_key(&volume.name), written);
             let desired = Container {
-                image: source.reference,
+                image: Some(image.to_owned()),
                 image_pull_policy: source.pull_policy,
                 ..container.clone()
             };
@@ -188,7 +190,9 @@ impl ImagePuller {
             self.volumes.entry(desired.name).or_default().insert(volume.name.clone(), image);
         }
 
-        self.ensure_image(pod.shared().runtime.images(), pod, container, is_restart).await
+        let image = Some(image_to_pull(pod, container).to_owned());
+        let desired = Container { image, ..container.clone() };
+        self.ensure_image(pod.shared().runtime.images(), pod, &desired, is_restart).await
     }
 
     /// Finds one image on the node, or starts to pull it. `None` while it is being pulled.
@@ -328,6 +332,18 @@ impl ImagePuller {
     }
 }
 
+/// The name of a container's image: that in its spec, or the full one of a pushed image.
+fn image_to_pull<'a>(pod: &'a ManagedPod, container: &'a Container) -> &'a str {
+    resolve(pod, &container.name, container.image.as_deref().unwrap_or_default())
+}
+
+fn resolve<'a>(pod: &'a ManagedPod, key: &str, written: &'a str) -> &'a str {
+    // The pod's latest version may be ahead of the spec that is acted on.
+    let annotations = pod.allocated().metadata.annotations.as_ref();
+    let annotation = annotations.and_then(|all| all.get(resolution::ANNOTATION));
+    resolution::resolve(annotation.map(String::as_str), key, written)
+}
+
 /// Whether a pushed image on this node belongs to the pod's namespace, and not to an earlier one of
 /// that name. Only the masters know. A restart does not ask, so it works while they are away.
 async fn is_of_namespace(pod: &ManagedPod, reference: &Reference, image: &Image) -> bool {
@@ -376,9 +392,21 @@ pub(super) fn outdated(
 
 /// Whether the spec names another image than the container last ran.
 pub(super) fn image_changed(pod: &ManagedPod, state: &State, name: &str) -> bool {
-    let image = pod.container(name).and_then(|container| container.image.as_deref());
-    let last = latest_attempt(state, name);
-    image.zip(last).is_some_and(|(image, (_, last))| differ(&last.image, image))
+    let Some((container, (_, last))) = pod.container(name).zip(latest_attempt(state, name)) else {
+        return false;
+    };
+    let written = container.image.as_deref().unwrap_or_default();
+    is_other_image(&last.image, &last.image_id, written, image_to_pull(pod, container))
+}
+
+/// Compares the `image` and `imageID` of an attempt with the names that its container has now.
+fn is_other_image(image: &str, image_id: &str, written: &str, resolved: &str) -> bool {
+    // A container that was started from a rewritten spec has the full name. It keeps running when
+    // its author applies the short name again.
+    if !differ(image, resolved) {
+        return false;
+    }
+    differ(image, written) || (resolved.contains('@') && differ(image_id, resolved))
 }
 
 /// Whether two names are known to mean different images.
@@ -403,6 +431,24 @@ mod tests {
             ("a:1", "registry.test/a:1", true),
         ] {
             assert_eq!(differ(ran, desired), other, "{ran} {desired}");
+        }
+    }
+
+    #[test]
+    fn a_pushed_image_is_another_one_if_its_name_or_its_build_is() {
+        let full = |version: &str| format!("{}/a/shop{version}", pushed::REGISTRY);
+        let [first, second] = ["1", "2"].map(|digit| format!("@sha256:{}", digit.repeat(64)));
+        let rewritten = full(&first);
+        for (ran, written, version, other) in [
+            ("shop:v1", "shop:v1", format!(":v1{first}"), false),
+            ("shop:v1", "shop:v1", ":v1".to_owned(), false),
+            (&rewritten, "shop:v1", format!(":v1{first}"), false),
+            (&rewritten, "shop:v1", format!(":v1{second}"), true),
+            ("shop", "shop:latest", format!(":latest{second}"), true),
+            ("shop:v1", "shop:v2", format!(":v2{first}"), true),
+        ] {
+            let found = is_other_image(ran, &rewritten, written, &full(&version));
+            assert_eq!(found, other, "{ran} {written} {version}");
         }
     }
 

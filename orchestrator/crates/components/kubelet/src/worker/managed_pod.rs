@@ -191,7 +191,7 @@ impl ManagedPod {
 
     /// Chooses the cgroup for a new sandbox, by the runtime's present cgroup driver.
     pub(super) fn choose_cgroup(&mut self) {
-        let name = Qos::of(self.spec()).pod_cgroup(&self.shared.config.cgroup_root, &self.uid);
+        let name = Qos::of(self.spec()).pod_cgroup(&self.shared.pods_root, &self.uid);
         self.cgroup = self.shared.runtime.cgroup_driver().path(&name);
     }
 

@@ -132,6 +132,7 @@ impl Sandbox {
         self.watch = Some(watch);
         self.up_since_ms = Some(created_ms(pod));
         plan_state.inherited = record::read_inherited(pod);
+        offer_chain(pod).await;
         self.check_network(pod).await;
         true
     }
@@ -141,10 +142,12 @@ impl Sandbox {
         if pod.host_network() {
             return;
         }
-        if self.address.is_none() && pod.shared().network.has_plugin() {
+        let network = &pod.shared().network;
+        let lacks_address = self.address.is_none() && network.has_plugin();
+        if lacks_address || network.has_unfinished_chain(pod.uid()) {
             // The last kubelet ended before the plugins had answered.
             self.stop(pod).await;
-        } else if let Err(error) = pod.shared().network.check(pod.uid()).await {
+        } else if let Err(error) = network.check(pod.uid()).await {
             pod.event(Severity::Warning, "FailedPodSandBoxStatus", error.to_string());
         }
     }
@@ -183,6 +186,7 @@ impl Sandbox {
             pod.event(Severity::Normal, "SandboxChanged", text);
         }
 
+        offer_chain(pod).await;
         let began = Instant::now();
         let outcome = self.try_create(pod, plan_state).await;
         pod.shared().metrics.runtime_operation("run_podsandbox", began, outcome.is_ok());
@@ -194,6 +198,7 @@ impl Sandbox {
             Ok(()) => {
                 plan_state.waits.remove(SANDBOX);
                 self.up_since_ms = Some(created_ms(pod));
+                report_ignored_annotations(pod);
             }
             Err(message) => {
                 let text = format!("Failed to create pod sandbox: {message}");
@@ -549,6 +554,32 @@ fn waits_for_node(pod: &ManagedPod, plan_state: &mut PlanState) -> bool {
     StartError { reason: "ContainerCreating", message: text, retry_ms: NETWORK_RETRY_MS }
         .record(plan_state, SANDBOX);
     true
+}
+
+/// Gives a pod that may install a CNI plugin the configuration to join, or says why there is none.
+async fn offer_chain(pod: &ManagedPod) {
+    if !pod.shared().network.is_chain_awaited_by(pod.object()) {
+        return;
+    }
+
+    let shared = Arc::clone(pod.shared());
+    if let Err(why) = run_blocking(move || crate::cni::install_chain(&shared)).await {
+        let text = format!("A CNI plugin that this pod installs cannot join the network: {why}");
+        pod.event(Severity::Warning, "NoCNIChain", text);
+    }
+}
+
+/// Reports the annotations of a connected pod that need a CNI plugin which the node lacks.
+fn report_ignored_annotations(pod: &ManagedPod) {
+    if pod.host_network() {
+        return;
+    }
+
+    let shared = pod.shared();
+    let of_runtime = shared.runtime.cni_plugin();
+    for text in shared.network.ignored_annotations(pod.object(), of_runtime.as_ref()) {
+        pod.event(Severity::Warning, "MissingCNIPlugin", text);
+    }
 }
 
 /// The reason and the message of a pod's event, from the message of the node's `Ready` condition.

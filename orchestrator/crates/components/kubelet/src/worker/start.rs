@@ -10,6 +10,7 @@ use crate::pod::plan::{FAILED_MOUNT, PlanState};
 use container_runtime::{ContainerConfig, RuntimeError};
 use controller_runtime::Severity;
 use images::{Image, Reference};
+use object_model::image_name::pushed;
 use pod_devices::Grant;
 use pod_spec::container::{id, latest_attempt};
 use pod_spec::env::{ConfigError, PodContext, environment};
@@ -227,10 +228,10 @@ impl ContainerStart<'_> {
             target: self.target(&spec)?,
             spec,
             container: container.clone(),
-            // The full name, unless the pod pins a digest.
+            // The full name, unless the pod pins a digest or the image is a pushed one.
             image_name: match reference.tag() {
-                Some(_) => reference.to_string(),
-                None => container.image.clone().unwrap_or_default(),
+                Some(_) if pushed::locate(reference).is_none() => reference.to_string(),
+                _ => container.image.clone().unwrap_or_default(),
             },
             image_id: format!("{}@{}", reference.name(), image.digest()),
             image,

@@ -284,7 +284,7 @@ impl Rules {
 
     /// The built-in DNS server is no pod. A rule that would allow the pods of CoreDNS allows it.
     fn dns_server(&self, allow: &Allow, namespace: &Labels) -> Option<Allow> {
-        let labels = Labels::from([("k8s-app".to_owned(), cluster_dns::NAME.to_owned())]);
+        let labels = Labels::from([(cluster_dns::LABEL.to_owned(), cluster_dns::NAME.to_owned())]);
         let selected = allow.peers.iter().any(|peer| match peer {
             Peer::Any => true,
             Peer::Set(set) => self.sets[set].selects(&labels, cluster_dns::NAMESPACE, namespace),

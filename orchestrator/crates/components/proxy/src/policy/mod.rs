@@ -52,8 +52,15 @@ pub(super) fn table_name(services: &str) -> String {
     format!("policy-{services}")
 }
 
-/// Enforces the policies until it is dropped.
+/// Enforces the policies until it is dropped. If they are turned off, it only removes the table of
+/// an earlier run.
 pub(super) async fn enforce(context: &Context, config: Config) -> Result<Infallible, KernelError> {
+    let mut kernel = Kernel { table: table_name(&config.table), socket: None };
+    if !config.enforces_policies {
+        kernel.remove_table_while(|| true).await;
+        return std::future::pending().await;
+    }
+
     let policies = context.caches.get::<NetworkPolicy>();
     let dirty = DirtySet::default();
     let marks = dirty.clone();
@@ -68,16 +75,8 @@ pub(super) async fn enforce(context: &Context, config: Config) -> Result<Infalli
         role: table::Role { is_master: config.is_master, wireguard_link: config.wireguard_link },
     };
     let Enforcer { policies, objects, dirty, .. } = &enforcer;
-    let mut kernel = Kernel { table: table_name(&config.table), socket: None };
     loop {
-        // Release 0.2.0 may have left its `ip` table.
-        while policies.is_empty()
-            && (kernel.has_table(FAMILY_INET).await || kernel.has_table(FAMILY_IPV4).await)
-        {
-            if !kernel.write(|batch| batch.delete_table()).await {
-                tokio::time::sleep(RETRY).await;
-            }
-        }
+        kernel.remove_table_while(|| policies.is_empty()).await;
         while policies.is_empty() {
             dirty.wait().await;
             dirty.take();
@@ -198,6 +197,18 @@ impl Kernel {
             Err(error) => tasks::retrying!(CANNOT_WRITE, error, RETRY),
         }
         sent.is_ok()
+    }
+
+    /// Tries to remove the table until it is gone or needed again.
+    async fn remove_table_while(&mut self, is_unused: impl Fn() -> bool) {
+        // Release 0.2.0 may have left its `ip` table.
+        while is_unused()
+            && (self.has_table(FAMILY_INET).await || self.has_table(FAMILY_IPV4).await)
+        {
+            if !self.write(|batch| batch.delete_table()).await {
+                tokio::time::sleep(RETRY).await;
+            }
+        }
     }
 
     async fn has_table(&mut self, family: u8) -> bool {

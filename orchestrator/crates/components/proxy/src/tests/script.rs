@@ -123,6 +123,7 @@ fn show(sign: char, element: &Element) -> String {
         }
         Element::Hairpin(address) => writeln!(line, "hairpin {address}"),
         Element::Remote(address) => writeln!(line, "remote {address}"),
+        Element::Pod(address) => writeln!(line, "pod {address}"),
     };
     line
 }

@@ -321,8 +321,14 @@ fn the_index_finds_the_volumes_that_a_scan_finds() {
         let mut volume = random_storage(dice);
         if !dice.one_in(4) {
             let terms = [(); 2].map(|()| {
-                let (list, key) = if dice.one_in(2) { ("matchFields", "metadata.name") } else { ("matchExpressions", "host") };
-                json!({list: [{"key": key, "operator": dice.pick(&["In", "In", "NotIn"]), "values": [dice.pick(&["a", "b", "c"])]}]})
+                let (list, key) = if dice.one_in(2) {
+                    ("matchFields", "metadata.name")
+                } else {
+                    ("matchExpressions", "host")
+                };
+                let operator = dice.pick(&["In", "In", "NotIn"]);
+                let value = dice.pick(&["a", "b", "c"]);
+                json!({list: [{"key": key, "operator": operator, "values": [value]}]})
             });
             volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": terms}});
         }

@@ -163,7 +163,11 @@ fn spread(rules: &[(&str, &str)]) -> Value {
 
 #[test]
 fn plain_pods_and_pods_of_many_owners_or_one() {
-    let owned = |uid: usize| json!({"metadata": {"ownerReferences": [{"uid": uid.to_string(), "controller": true}]}});
+    let owned = |uid: usize| {
+        json!({
+            "metadata": {"ownerReferences": [{"uid": uid.to_string(), "controller": true}]},
+        })
+    };
     check(|cluster, nodes| {
         cluster.create(nodes / 5, |nth| if nth % 3 == 0 { json!({}) } else { owned(nth) })
     });

@@ -19,7 +19,7 @@ pub(super) fn read<T: DeserializeOwned>(value: Value) -> Arc<T> {
 }
 
 /// Nodes `a` and `b`, and the class `late`, whose driver `disk` provisions for the first consumer.
-fn cluster() -> State {
+pub(super) fn cluster() -> State {
     let mut state = State::default();
     state.snapshot = snapshot(&["a", "b"].map(|name| node(name, json!({}))), &[]);
     let class = json!({"provisioner": "disk", "volumeBindingMode": "WaitForFirstConsumer"});
@@ -28,7 +28,7 @@ fn cluster() -> State {
 }
 
 /// A pod with a claim of the class `late`, which is made too.
-fn consumer(state: &mut State, name: &str, claim: &str) -> Arc<Pod> {
+pub(super) fn consumer(state: &mut State, name: &str, claim: &str) -> Arc<Pod> {
     let metadata = json!({"namespace": "ns", "name": claim, "uid": claim});
     let object = read(json!({"metadata": metadata, "spec": {"storageClassName": "late"}}));
     state.snapshot.storage.claims.insert(Key::namespaced("ns", claim), object);
@@ -44,7 +44,7 @@ fn add_volume(state: &mut State, name: &str) {
 }
 
 /// The node, and the volume unless one is to be provisioned.
-fn binding(state: &mut State, pod: &Arc<Pod>) -> String {
+pub(super) fn binding(state: &mut State, pod: &Arc<Pod>) -> String {
     match state.schedule(pod, Instant::now()) {
         Action::BindVolumes(node, bindings) => match &bindings[0].1 {
             Some(volume) => format!("{node} {}", volume.name),
@@ -185,6 +185,10 @@ fn a_node_that_has_a_large_image_is_preferred() {
     ] {
         assert_eq!(decision(&state, &running(image)), expected, "{image}");
     }
+    let annotations =
+        json!({"orchestrator.local/pushed-images": "c=example.com:5000/large@sha256:1"});
+    let pushed = pod("p", json!({"metadata": {"annotations": annotations}}));
+    assert_eq!(decision(&state, &pushed), "b", "a pushed image counts by its full name");
     state.set_node(&node("b", json!({})));
     assert_eq!(decision(&state, &running("large")), "a", "the image was removed");
 }

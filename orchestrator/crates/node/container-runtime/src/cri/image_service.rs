@@ -176,7 +176,7 @@ impl Images {
         self.last_used.lock().insert(found.id.clone(), Instant::now());
         let mut image = describe(&found, reference);
         if image.is_pulled() {
-            image.private = self.records.fingerprints(&reference.name(), &found.id);
+            image.private = self.records.fingerprints(&reference.name(), &found.id)?;
         }
         Ok(Some(image))
     }

@@ -93,7 +93,7 @@ impl Launcher {
         if is_on_bridge && picked.ok() != assigned {
             return Err(format!(
                 "another CNI configuration of the runtime gave the pod the address {given:?}; \
-                 remove it, or use --no-network"
+                 remove it, or use --disable network"
             ));
         }
         let address = match picked {

@@ -109,11 +109,10 @@ impl Cri {
     /// Asks the runtime at `socket` once. Without an answer, the node starts as not ready.
     pub(crate) async fn open(socket: &Path, node: Arc<Node>) -> Self {
         let config = &node.config;
-        let record = Record {
-            socket: socket.to_owned(),
-            owner: config.cgroup_root.clone(),
-            ..Record::read(&config.data_dir).unwrap_or_default()
-        };
+        // The runtime's first answer rebuilds a damaged record.
+        let former = Record::read(&config.data_dir).ok().flatten().unwrap_or_default();
+        let record =
+            Record { socket: socket.to_owned(), owner: config.cgroup_root.clone(), ..former };
         let remote = Remote::new(Client::new(socket), record);
         let images = Images::new(Arc::clone(&remote), &node);
 
@@ -142,6 +141,10 @@ impl Runtime for Cri {
 
     async fn check_availability(&self) {
         let _ = self.remote.client.ping().await;
+    }
+
+    fn cni_plugin(&self) -> Option<pod_network::plugin::Installation> {
+        self.remote.record().plugin
     }
 
     fn cgroup_driver(&self) -> Driver {

@@ -2,9 +2,10 @@
 //! image that one pod's Secret has pulled is not for pods without it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 /// The file of the records, in the kubelet's folder. It outlasts `down`, as the images do.
 pub const PULLS_FILE: &str = "image-pulls.json";
@@ -18,23 +19,29 @@ type Records = BTreeMap<String, BTreeSet<String>>;
 
 pub(super) struct PullRecords {
     file: PathBuf,
-    records: Mutex<Records>,
+    /// `None` until the file has been read, so that its removal takes effect without a restart.
+    records: Mutex<Option<Records>>,
 }
 
 impl PullRecords {
     pub(super) fn load(folder: &Path) -> Self {
         let file = folder.join(PULLS_FILE);
-        let records = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default());
-        Self { file, records: Mutex::new(records.unwrap_or_default()) }
+        // Each use reports a failure.
+        let records = Mutex::new(read(&file).ok());
+        Self { file, records }
     }
 
     /// The fingerprints of the credentials that may use an image; empty if every pod may. See
     /// [`images::Image::private`].
-    pub(super) fn fingerprints(&self, repository: &str, id: &str) -> BTreeSet<String> {
-        let records = self.records.lock();
+    pub(super) fn fingerprints(
+        &self,
+        repository: &str,
+        id: &str,
+    ) -> Result<BTreeSet<String>, String> {
+        let records = self.lock()?;
         let closed =
             records.get(repository).filter(|known| !known.contains(&format!("{OPEN}{id}")));
-        closed.cloned().unwrap_or_default()
+        Ok(closed.cloned().unwrap_or_default())
     }
 
     /// Closes a repository before a Secret's pull, whose image may arrive while no kubelet runs.
@@ -70,7 +77,7 @@ impl PullRecords {
 
     /// Edits the records. The edit takes effect only once it is on disk.
     fn change(&self, edit: &dyn Fn(&mut Records)) -> Result<(), String> {
-        let mut records = self.records.lock();
+        let mut records = self.lock()?;
         let mut changed = records.clone();
         edit(&mut changed);
 
@@ -82,6 +89,29 @@ impl PullRecords {
         }
         Ok(())
     }
+
+    /// Fails while the file cannot be read: any image might then be private.
+    fn lock(&self) -> Result<MappedMutexGuard<'_, Records>, String> {
+        let mut records = self.records.lock();
+        if records.is_none() {
+            *records = Some(read(&self.file)?);
+        }
+        Ok(MutexGuard::map(records, |records| records.as_mut().expect("they were just read")))
+    }
+}
+
+fn read(file: &Path) -> Result<Records, String> {
+    let path = file.display();
+    match std::fs::read(file) {
+        Ok(text) => serde_json::from_slice(&text).map_err(|error| {
+            format!(
+                "{path} is damaged ({error}); remove the node's private images and then this file, \
+                 since without it all pods may use them"
+            )
+        }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Records::new()),
+        Err(error) => Err(format!("{path}: {error}")),
+    }
 }
 
 #[cfg(test)]
@@ -92,14 +122,30 @@ mod tests {
     fn a_repository_is_closed_from_before_the_pull_until_one_needs_no_secret() {
         let dir = tempfile::tempdir().expect("a directory");
         let load = || PullRecords::load(dir.path());
+        let fingerprints = |id| load().fingerprints("r", id).expect("is read");
         load().close("r", &["old".into()]).expect("is written");
         load().close("r", &["old".into(), "new".into()]).expect("is written");
-        assert!(load().fingerprints("r", "old").is_empty(), "it came without a Secret");
-        assert!(!load().fingerprints("r", "new").is_empty());
+        assert!(fingerprints("old").is_empty(), "it came without a Secret");
+        assert!(!fingerprints("new").is_empty());
         load().pulled("r", Some("f")).expect("is written");
-        assert!(load().fingerprints("r", "new").contains("f"));
+        assert!(fingerprints("new").contains("f"));
         load().pulled("r", None).expect("is written");
         load().pulled("r", Some("f")).expect("is written");
-        assert!(load().fingerprints("r", "new").is_empty());
+        assert!(fingerprints("new").is_empty());
+    }
+
+    #[test]
+    fn a_damaged_file_opens_no_image_and_stays_until_it_is_removed() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join(PULLS_FILE);
+        std::fs::write(&file, "").expect("is written");
+        let records = PullRecords::load(dir.path());
+
+        let refusal = records.fingerprints("r", "id").expect_err("it may be private");
+        assert!(refusal.contains("image-pulls.json is damaged"), "{refusal}");
+        assert_eq!(records.close("other", &[]), Err(refusal));
+
+        std::fs::remove_file(&file).expect("is removed");
+        assert_eq!(records.fingerprints("r", "id"), Ok(BTreeSet::new()));
     }
 }

@@ -1,5 +1,6 @@
 //! `kubelet/runtime.json`: which runtime has this node's pods, from its first answer until `down`.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,8 +28,14 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub(super) fn read(data_dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(data_dir.join(FILE)).ok()?).ok()
+    /// `None` if the node has the built-in runtime.
+    pub(super) fn read(data_dir: &Path) -> Result<Option<Self>, String> {
+        let path = data_dir.join(FILE);
+        let record = match std::fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            text => text.and_then(|text| Ok(serde_json::from_slice(&text)?)),
+        };
+        record.map(Some).map_err(|error| format!("cannot read {} ({error})", path.display()))
     }
 
     pub(super) fn write(&self, data_dir: &Path) -> Result<(), String> {
@@ -56,10 +63,18 @@ impl Record {
 /// Refuses another runtime than the one that has the node's pods, which would be killed as lost.
 pub(crate) async fn check_unchanged(data_dir: &Path, socket: Option<&Path>) -> Result<(), String> {
     let former = match Record::read(data_dir) {
-        Some(record) if !socket.is_some_and(|socket| is_same_path(socket, &record.socket)) => {
+        Ok(Some(record)) if !socket.is_some_and(|socket| is_same_path(socket, &record.socket)) => {
             format!("the runtime at {}", record.socket.display())
         }
-        None if socket.is_some() && has_shims(data_dir).await => "the built-in runtime".to_owned(),
+        Ok(None) if socket.is_some() && has_shims(data_dir).await => {
+            "the built-in runtime".to_owned()
+        }
+        // Only a CRI runtime has a record, and its first answer writes a new one.
+        Err(error) if socket.is_none() => {
+            return Err(format!(
+                "{error}; start with the --container-runtime-endpoint that has this node's pods"
+            ));
+        }
         _ => return Ok(()),
     };
     Err(format!(
@@ -85,14 +100,22 @@ async fn has_shims(data_dir: &Path) -> bool {
 
 /// The pod of `dir` in the recorded CRI runtime; `None` if the node has the built-in runtime.
 pub(crate) fn recorded_pod(data_dir: &Path, dir: &Path) -> Option<Arc<dyn PodRuntime>> {
-    let record = Record::read(data_dir)?;
+    // `teardown` reports a damaged record.
+    let record = Record::read(data_dir).ok()??;
     Some(Arc::new(Pod::at(Remote::new(Client::new(&record.socket), record), dir)))
 }
 
 /// Removes the node's sandboxes and its plugin from the runtime; returns the failures.
 #[tasks::boxed]
 pub async fn teardown(data_dir: &Path) -> Vec<String> {
-    let Some(record) = Record::read(data_dir) else { return Vec::new() };
+    let record = match Record::read(data_dir) {
+        Ok(Some(record)) => record,
+        Ok(None) => return Vec::new(),
+        Err(error) => {
+            let remedy = "remove this node's sandboxes with `crictl rmp`, and repeat this command";
+            return vec![format!("{error}; {remedy}")];
+        }
+    };
     let client = Client::new(&record.socket);
 
     // Without the runtime, pods are still killed by cgroup, and the next kubelet removes the rest.
@@ -132,5 +155,18 @@ mod tests {
         assert_eq!(check_unchanged(data_dir, Some(link.as_path())).await, Ok(()));
         assert!(check_unchanged(data_dir, Some(other.as_path())).await.is_err());
         assert!(check_unchanged(data_dir, None).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_damaged_record_is_not_taken_for_the_built_in_runtime() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let data_dir = folder.path();
+        std::fs::create_dir(data_dir.join("kubelet")).expect("is made");
+        std::fs::write(data_dir.join(FILE), "").expect("is written");
+
+        let refusal = check_unchanged(data_dir, None).await.expect_err("the pods would be lost");
+        assert!(refusal.contains(FILE), "{refusal}");
+        assert_eq!(check_unchanged(data_dir, Some(&data_dir.join("socket"))).await, Ok(()));
+        assert_eq!(teardown(data_dir).await.len(), 1);
     }
 }

@@ -15,15 +15,13 @@ use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONNECTION, RANGE, TRANSFER_ENCODING, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use ring::digest::{SHA256, digest};
 use tokio::net::{TcpListener, TcpStream};
 
 use images::registry::{Credential, MasterResponse, Masters};
 use images::{Login, Reference};
 use object_model::image_name::pushed;
+use streams::http1::{self, ServeOptions};
 
 const USER: &str = "kubelet";
 const CONNECTIONS_MAX: usize = 32;
@@ -103,13 +101,12 @@ impl Drop for Relay {
 
 async fn serve_connection(route: Arc<Route>, stream: TcpStream) -> hyper::Result<()> {
     let _ = stream.set_nodelay(true);
-    let service = service_fn(|request: Request<_>| {
+    let handle = move |request: Request<_>| {
         let route = Arc::clone(&route);
         let request = request.map(drop);
-        Box::pin(async move { Ok::<_, Infallible>(route.respond(&request).await) })
-    });
-    let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service).await
+        async move { route.respond(&request).await }
+    };
+    http1::serve(stream, ServeOptions::default(), handle).await
 }
 
 impl Route {

@@ -34,6 +34,7 @@ pub(crate) const META_IN_NAME: u32 = 6;
 pub(crate) const META_OUT_NAME: u32 = 7;
 const META_FAMILY: u32 = 15;
 const META_PROTOCOL: u32 = 16;
+const META_IN_KIND: u32 = 26;
 pub(crate) const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
 const CONNECTION_STATE: u32 = 0;
@@ -293,6 +294,11 @@ impl Rule {
         self.meta(META_IN_NAME, Is, prefix.as_bytes())
     }
 
+    /// `meta iifkind KIND`. A physical link has no kind.
+    pub fn input_link_kind(self, kind: &str) -> Self {
+        self.meta(META_IN_KIND, Is, &[kind.as_bytes(), &[0]].concat())
+    }
+
     /// `iif lo` or `oif lo`
     pub fn loopback(self, side: Side, operator: Operator) -> Self {
         let key = if side == Side::In { META_IN_INDEX } else { META_OUT_INDEX };
@@ -334,13 +340,22 @@ impl Rule {
 
     /// `fib daddr type local`
     pub fn local_destination(self) -> Self {
+        self.local_address(NFTA_FIB_F_DADDR, Is)
+    }
+
+    /// `fib daddr . iif type != local`: the destination is no address of the input link.
+    pub fn destination_off_input_link(self) -> Self {
+        self.local_address(NFTA_FIB_F_DADDR | NFTA_FIB_F_IIF, IsNot)
+    }
+
+    fn local_address(self, flags: u32, operator: Operator) -> Self {
         let scratch = self.scratch;
         self.expression("fib", |fib| {
             fib.u32(NFTA_FIB_DREG, scratch)
                 .u32(NFTA_FIB_RESULT, NFT_FIB_RESULT_ADDRTYPE)
-                .u32(NFTA_FIB_FLAGS, NFTA_FIB_F_DADDR)
+                .u32(NFTA_FIB_FLAGS, flags)
         })
-        .compare(scratch, Is, &RTN_LOCAL.to_ne_bytes())
+        .compare(scratch, operator, &RTN_LOCAL.to_ne_bytes())
     }
 
     /// `meta l4proto PROTOCOL`

@@ -18,6 +18,8 @@ pub enum Driver {
 }
 
 impl Driver {
+    pub const ALL: [Self; 2] = [Self::Cgroupfs, Self::Systemd];
+
     /// The driver of the cgroup of a pod, of a QoS class or of all pods.
     pub fn of(path: &str) -> Self {
         if path.ends_with(SLICE_SUFFIX) { Self::Systemd } else { Self::Cgroupfs }

@@ -52,12 +52,9 @@ pub struct Metrics {
 
 impl Metrics {
     pub fn report(&self, page: &mut Page) {
-        let help = "Lines that a log sink has accepted or rejected";
-        page.include("log_sink_lines", help, self.lines.clone());
-        let help = "Requests to a log sink that are repeated";
-        page.include("log_sink_failures", help, self.failures.clone());
-        let help = "Logs that retention removed before they were shipped";
-        page.include("log_sink_lost_bytes", help, self.lost_bytes.clone());
+        page.include("log_sink_lines_total", self.lines.clone());
+        page.include("log_sink_failures_total", self.failures.clone());
+        page.include("log_sink_lost_bytes_total", self.lost_bytes.clone());
     }
 
     fn of(&self, sink: &Sink) -> Counters {

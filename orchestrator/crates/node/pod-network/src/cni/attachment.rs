@@ -1,23 +1,19 @@
 //! One pod's attachment to a CNI network: the record on disk, and the calls of its plugins.
 //!
 //! The record is written before ADD and removed after DEL, and holds all that DEL needs. So DEL works
-//! after a crash, a reboot or a change of the configuration. The pod's network namespace is mounted
-//! in `/run/netns`, where plugins expect it, and so lasts until DEL even if the shim does not.
+//! after a crash, a reboot or a change of the configuration. The pod's network namespace is pinned
+//! until DEL.
 
 use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sys::statfs::{NSFS_MAGIC, statfs};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::config::{self, INTERFACE, NetworkList, type_of};
-use crate::{Families, NetworkError, ipam, kernel, programs};
+use crate::{Families, NetworkError, ipam, kernel, netns, plugin, programs};
 use object_model::{IpFamily, IpRanges, Ips};
-
-const NAMESPACES: &str = "/run/netns";
 
 /// The record of one pod.
 #[derive(Debug, Serialize, Deserialize)]
@@ -32,14 +28,28 @@ pub(super) struct Attachment {
     pub(super) bin_dirs: Vec<PathBuf>,
     /// The node's ranges at the time of ADD. Releases that had only IPv4 did not record them.
     pub(super) pod_cidr: Option<IpRanges>,
+    /// Whether the address is the built-in network's, so that no plugin has to free it.
+    #[serde(default)]
+    pub(super) is_chained: bool,
     /// The result of the last plugin, once ADD has succeeded.
     pub(super) result: Option<Value>,
 }
 
 impl Attachment {
-    /// `None` if there is no such file, or it is damaged.
-    pub(super) fn read(path: &Path) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(path).ok()?).ok()
+    /// `None` if there is no such file. Nothing can mend a damaged one, so that is only reported.
+    pub(super) fn read(path: &Path) -> Result<Option<Self>, NetworkError> {
+        let text = match std::fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            text => text.map_err(kernel(path.display().to_string()))?,
+        };
+        let parsed = serde_json::from_slice(&text).inspect_err(|error| {
+            logging::warn!(
+                "{} is damaged ({error}), so the CNI plugins cannot be told to release its pod's \
+                 address",
+                path.display()
+            );
+        });
+        Ok(parsed.ok())
     }
 
     pub(super) async fn write(&self, path: &Path) -> Result<(), NetworkError> {
@@ -60,18 +70,34 @@ impl Attachment {
 
     /// Calls ADD of each plugin in turn, with the result of the one before.
     pub(super) async fn add(&mut self, netns: &OwnedFd) -> Result<Ips, NetworkError> {
-        let path = self.netns();
-        pin(netns, &path).map_err(kernel(path.display().to_string()))?;
+        let path = netns::path(&self.uid);
+        netns::pin(&self.uid, netns).map_err(kernel(path.display().to_string()))?;
         let mut result = None;
         for plugin in &self.network.plugins {
-            let printed = self.call("ADD", plugin, result.as_ref()).await?;
-            let parsed = serde_json::from_slice::<Value>(&printed).map_err(io::Error::from);
-            result = Some(parsed.map_err(kernel(format!("result of plugin {}", type_of(plugin))))?);
+            result = Some(self.add_one(plugin, result.as_ref()).await?);
         }
         self.result = result;
         let family = self.families().primary();
         let missing = || io::Error::other(format!("its plugins gave the pod no {family} address"));
         self.address().ok_or_else(|| kernel(format!("network {}", self.network.name))(missing()))
+    }
+
+    async fn add_one(
+        &self,
+        plugin: &Map<String, Value>,
+        previous: Option<&Value>,
+    ) -> Result<Value, NetworkError> {
+        let kind = type_of(plugin);
+        if kind == plugin::NAME {
+            // Our own plugin needs no process.
+            let request = self.network.request(plugin, &self.offers, previous);
+            let added = plugin::add(&request, &self.uid, &netns::path(&self.uid)).await;
+            return added.map_err(kernel(format!("plugin type={kind:?} failed (add)")));
+        }
+
+        let printed = self.call("ADD", plugin, previous).await?;
+        let parsed = serde_json::from_slice(&printed).map_err(io::Error::from);
+        parsed.map_err(kernel(format!("result of plugin {kind}")))
     }
 
     /// Calls CHECK of each plugin, where the network has it.
@@ -91,16 +117,19 @@ impl Attachment {
         let previous = if self.network.keeps_results() { self.result.as_ref() } else { None };
         let mut outcome = Ok(());
         for plugin in self.network.plugins.iter().rev() {
-            outcome = outcome.and(self.call("DEL", plugin, previous).await.map(drop));
+            // Istio and Linkerd take their programs along when they are uninstalled.
+            let kind = type_of(plugin);
+            let is_gone = self.is_chained && self.program(kind).is_none();
+            if kind != plugin::NAME && !is_gone {
+                outcome = outcome.and(self.call("DEL", plugin, previous).await.map(drop));
+            }
         }
-        // After a reboot there is neither a mount nor a file.
-        let _ = umount2(&self.netns(), MntFlags::MNT_DETACH);
-        let _ = std::fs::remove_file(self.netns());
+        netns::unpin(&self.uid);
         outcome
     }
 
-    fn netns(&self) -> PathBuf {
-        Path::new(NAMESPACES).join(format!("cni-{}", self.uid))
+    fn program(&self, kind: &str) -> Option<PathBuf> {
+        self.bin_dirs.iter().map(|folder| folder.join(kind)).find(|program| program.is_file())
     }
 
     /// Runs one plugin, and returns what it printed.
@@ -114,15 +143,11 @@ impl Attachment {
         let kind = type_of(plugin);
 
         let run = async {
-            let mut programs = self.bin_dirs.iter().map(|folder| folder.join(kind));
-            let program = programs.find(|program| program.is_file()).ok_or_else(|| {
+            let program = self.program(kind).ok_or_else(|| {
                 let folders = &self.bin_dirs;
                 io::Error::other(format!("not found in {folders:?}; see --cni-bin-dir"))
             })?;
 
-            let is_pinned = |path: &PathBuf| {
-                statfs(path).is_ok_and(|found| found.filesystem_type() == NSFS_MAGIC)
-            };
             let arguments = format!(
                 "IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name};\
                  K8S_POD_INFRA_CONTAINER_ID={uid};K8S_POD_UID={uid}"
@@ -130,7 +155,7 @@ impl Attachment {
             let variables = [
                 ("CNI_COMMAND", command.into()),
                 ("CNI_CONTAINERID", uid.into()),
-                ("CNI_NETNS", Some(self.netns()).filter(is_pinned).unwrap_or_default().into()),
+                ("CNI_NETNS", netns::pinned(uid).unwrap_or_default().into()),
                 ("CNI_IFNAME", INTERFACE.into()),
                 ("CNI_ARGS", arguments.into()),
                 ("CNI_PATH", std::env::join_paths(&self.bin_dirs).map_err(io::Error::other)?),
@@ -156,12 +181,4 @@ fn complaint(output: &std::process::Output) -> io::Error {
             format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim())
         }
     })
-}
-
-/// Mounts a namespace on a new file.
-fn pin(netns: &OwnedFd, path: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(NAMESPACES)?;
-    std::fs::File::create(path)?;
-    let source = format!("/proc/self/fd/{}", netns.as_raw_fd());
-    Ok(mount(Some(source.as_str()), path, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
 }

@@ -1,14 +1,19 @@
 //! The formats of CNI: network configurations, what each plugin is given, and results. Pure.
 
 use std::net::IpAddr;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use crate::plugin;
 use object_model::{IpRanges, Object, Quantity};
 
 /// The interface that plugins make in the pod.
-pub(super) const INTERFACE: &str = "eth0";
+pub(crate) const INTERFACE: &str = "eth0";
+/// The directions of a pod's traffic, and the annotations that limit them.
+pub(super) const BANDWIDTH_ANNOTATIONS: [(&str, &str); 2] =
+    [("ingress", "kubernetes.io/ingress-bandwidth"), ("egress", "kubernetes.io/egress-bandwidth")];
 /// The versions of the specification that we speak, oldest first.
 const VERSIONS: [&str; 7] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 /// Bits a second that a bandwidth annotation may give, as in Kubernetes.
@@ -17,7 +22,7 @@ const RATES: std::ops::RangeInclusive<i64> = 1_000..=1_000_000_000_000_000;
 /// A network configuration list.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct NetworkList {
+pub(crate) struct NetworkList {
     pub(super) name: String,
     #[serde(default)]
     cni_version: String,
@@ -25,12 +30,12 @@ pub(super) struct NetworkList {
     cni_versions: Vec<String>,
     #[serde(default)]
     disable_check: bool,
-    pub(super) plugins: Vec<Map<String, Value>>,
+    pub(crate) plugins: Vec<Map<String, Value>>,
 }
 
 impl NetworkList {
     /// Reads a list, or the configuration of a single plugin.
-    pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
         let mut value: Map<String, Value> =
             serde_json::from_slice(text).map_err(|error| error.to_string())?;
         if !value.contains_key("plugins") {
@@ -53,6 +58,20 @@ impl NetworkList {
             None => return Err(format!("cniVersion {} is not supported", list.cni_version)),
         };
         Ok(list)
+    }
+
+    /// The list that has only the plugin of the built-in network.
+    pub(super) fn own(pods_dir: &Path) -> Self {
+        Self::deserialize(plugin::own_list(pods_dir)).expect("it has a name and plugins")
+    }
+
+    pub(super) fn is_only_ours(&self) -> bool {
+        self.plugins.iter().all(|plugin| type_of(plugin) == plugin::NAME)
+    }
+
+    pub(super) fn has_capability(&self, name: &str) -> bool {
+        let mut declared = self.plugins.iter().filter_map(|plugin| plugin.get("capabilities"));
+        declared.any(|capabilities| capabilities[name] == true)
     }
 
     /// From version 0.4.0 on, DEL gets the result of ADD, and there is CHECK.
@@ -116,9 +135,8 @@ pub(super) fn offers(pod: &Object, pod_cidr: IpRanges) -> Result<Map<String, Val
         offers.insert("portMappings".to_owned(), mappings.into());
     }
     let mut bandwidth = Map::new();
-    for direction in ["ingress", "egress"] {
-        let name = format!("kubernetes.io/{direction}-bandwidth");
-        let Some(text) = pod.annotation(&name) else { continue };
+    for (direction, name) in BANDWIDTH_ANNOTATIONS {
+        let Some(text) = pod.annotation(name) else { continue };
         let rate = Quantity::parse(text).map(|rate| rate.milli() / 1000);
         let rate = rate.filter(|rate| RATES.contains(rate));
         let rate = rate.ok_or_else(|| format!("{name}: {text:?} is not a rate from 1k to 1P"))?;

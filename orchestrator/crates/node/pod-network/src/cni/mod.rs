@@ -1,10 +1,11 @@
-//! The pod network by CNI plugins, in place of the bridge.
+//! CNI plugins: in place of the bridge, or in a `chain` behind it.
 //!
-//! The first file of the configuration folder names a chain of plugins (`config`). A pod's
-//! `attachment` is recorded in `cni/UID.json`. One whose pod has gone while DEL fails is renamed to
-//! `UID.released`, and tried again until the plugin has freed its address.
+//! A file of the configuration folder names the plugins (`config`). A pod's `attachment` is recorded
+//! in `UID.json`. One whose pod has gone while DEL fails is renamed to `UID.released`, and tried
+//! again until the plugin has freed its address.
 
 mod attachment;
+pub(crate) mod chain;
 mod config;
 
 use std::convert::Infallible;
@@ -17,11 +18,15 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use self::attachment::Attachment;
-use self::config::NetworkList;
+pub(crate) use self::config::{INTERFACE, NetworkList};
 use crate::{NetworkError, kernel, link};
 use object_model::{IpRanges, Ips, Object};
 
-const FOLDER: &str = "cni";
+pub(crate) const CONFIG_EXTENSIONS: [&str; 3] = ["conflist", "conf", "json"];
+/// The folder of the records where plugins replace the bridge. Only such a node has it.
+const REPLACING: &str = "cni";
+/// The folder of the records where plugins follow the bridge.
+const CHAINED: &str = "cni-chain";
 const ATTACHED: &str = "json";
 const RELEASED: &str = "released";
 /// How often the configuration is read: without one, and with one.
@@ -45,13 +50,11 @@ impl Default for CniOptions {
     }
 }
 
-/// The plugins of one node.
+/// The plugins that replace the bridge of one node.
 #[derive(Debug)]
 pub(crate) struct Cni {
-    options: CniOptions,
-    pod_cidr: IpRanges,
-    /// The node's folder, which holds that of the records.
-    folder: PathBuf,
+    conf_dir: PathBuf,
+    pub(crate) attachments: Attachments,
 }
 
 impl Cni {
@@ -60,16 +63,16 @@ impl Cni {
         pod_cidr: IpRanges,
         folder: &Path,
     ) -> Result<Self, NetworkError> {
-        let records = folder.join(FOLDER);
-        base::file::create_dir_synced(&records, 0o755)
-            .map_err(kernel(records.display().to_string()))?;
-        Ok(Self { options, pod_cidr, folder: folder.to_owned() })
+        let CniOptions { conf_dir, bin_dirs } = options;
+        let attachments = Attachments { folder: folder.join(REPLACING), pod_cidr, bin_dirs };
+        attachments.create_folder()?;
+        Ok(Self { conf_dir, attachments })
     }
 
     /// The configuration as it is now, or why there is none.
     fn network(&self) -> Result<NetworkList, String> {
-        let folder = &self.options.conf_dir;
-        let first = files(folder, &["conflist", "conf", "json"]).into_iter().min();
+        let folder = &self.conf_dir;
+        let first = files(folder, &CONFIG_EXTENSIONS).into_iter().min();
         let first =
             first.ok_or_else(|| format!("no network config found in {}", folder.display()))?;
         let text = std::fs::read(&first).map_err(|error| error.to_string());
@@ -90,11 +93,7 @@ impl Cni {
             let pause = POLL[usize::from(now.is_none())];
             problem.send_if_modified(|known| std::mem::replace(known, now) != *known);
             if Instant::now() >= retry {
-                for record in files(&self.folder.join(FOLDER), &[RELEASED]) {
-                    if let Err(error) = delete(&record).await {
-                        logging::debug!(%error, "a pod's network is still left");
-                    }
-                }
+                self.attachments.retry_released().await;
                 retry = Instant::now() + RELEASE_RETRY;
             }
             sleep(pause).await;
@@ -103,23 +102,51 @@ impl Cni {
 
     /// Connects a pod's new network namespace, and returns its addresses.
     pub(crate) async fn add(&self, pod: &Object, netns: OwnedFd) -> Result<Ips, NetworkError> {
-        let refused = |why: String| kernel("CNI")(io::Error::other(why));
+        self.attachments.add(pod, self.network().map_err(refused)?, netns).await
+    }
+}
+
+fn refused(why: String) -> NetworkError {
+    kernel("CNI")(io::Error::other(why))
+}
+
+/// The records of the pods that plugins have connected.
+#[derive(Debug)]
+pub(crate) struct Attachments {
+    folder: PathBuf,
+    pod_cidr: IpRanges,
+    bin_dirs: Vec<PathBuf>,
+}
+
+impl Attachments {
+    fn create_folder(&self) -> Result<(), NetworkError> {
+        base::file::create_dir_synced(&self.folder, 0o755)
+            .map_err(kernel(self.folder.display().to_string()))
+    }
+
+    /// Calls ADD of the `network` for a pod's new network namespace, and returns its addresses.
+    async fn add(
+        &self,
+        pod: &Object,
+        network: NetworkList,
+        netns: OwnedFd,
+    ) -> Result<Ips, NetworkError> {
         let key = pod.key();
         let record = record(&self.folder, pod.uid());
         let mut attachment = Attachment {
             uid: pod.uid().to_owned(),
             namespace: key.namespace.unwrap_or_default(),
             name: key.name,
-            network: self.network().map_err(refused)?,
+            network,
             offers: config::offers(pod, self.pod_cidr).map_err(refused)?,
-            bin_dirs: self.options.bin_dirs.clone(),
+            bin_dirs: self.bin_dirs.clone(),
             pod_cidr: Some(self.pod_cidr),
+            is_chained: self.folder.ends_with(CHAINED),
             result: None,
         };
 
-        // Detach the pod's last sandbox. A static pod keeps its uid, even after it has gone.
-        delete(&record).await?;
-        delete(&record.with_extension(RELEASED)).await?;
+        self.create_folder()?;
+        self.delete_last(pod.uid()).await?;
 
         link::start_loopback(netns.try_clone().map_err(kernel("the pod's network"))?).await?;
         attachment.write(&record).await?;
@@ -134,9 +161,36 @@ impl Cni {
         added
     }
 
+    /// Detaches the pod's last sandbox. A static pod keeps its uid, even after it has gone.
+    async fn delete_last(&self, uid: &str) -> Result<(), NetworkError> {
+        let record = record(&self.folder, uid);
+        delete(&record).await?;
+        delete(&record.with_extension(RELEASED)).await
+    }
+
+    /// Repeats the DELs that have failed.
+    async fn retry_released(&self) {
+        for record in files(&self.folder, &[RELEASED]) {
+            if let Err(error) = delete(&record).await {
+                logging::debug!(%error, "a pod's network is still left");
+            }
+        }
+    }
+
+    /// The plugins that were called for a pod.
+    pub(crate) fn plugins_of(&self, uid: &str) -> Option<NetworkList> {
+        Some(Attachment::read(&record(&self.folder, uid)).ok()??.network)
+    }
+
+    /// Whether ADD was begun for a pod, and not all of its plugins have answered.
+    pub(crate) fn is_unfinished(&self, uid: &str) -> bool {
+        let attachment = Attachment::read(&record(&self.folder, uid));
+        matches!(attachment, Ok(Some(Attachment { result: None, .. })))
+    }
+
     /// Asks the plugins whether a pod is still connected as they left it.
     pub(crate) async fn check(&self, uid: &str) -> Result<(), NetworkError> {
-        match Attachment::read(&record(&self.folder, uid)) {
+        match Attachment::read(&record(&self.folder, uid))? {
             Some(attachment) => attachment.check().await,
             None => Ok(()),
         }
@@ -156,18 +210,30 @@ impl Cni {
 
 /// The addresses that plugins have given to a pod of the node whose state is in `folder`.
 pub fn plugin_address(folder: &Path, uid: &str) -> Option<Ips> {
-    Attachment::read(&record(folder, uid))?.address()
+    Attachment::read(&record(&folder.join(REPLACING), uid)).ok()??.address()
 }
 
-/// Whether plugins have connected a pod of this node.
+/// Whether plugins have replaced the bridge of the node whose state is in `folder`.
+pub fn has_plugins(folder: &Path) -> bool {
+    folder.join(REPLACING).exists()
+}
+
+/// Whether plugins that replace the bridge have connected a pod of this node.
 pub(crate) fn has_pods(folder: &Path) -> bool {
-    !files(&folder.join(FOLDER), &[ATTACHED]).is_empty()
+    !files(&folder.join(REPLACING), &[ATTACHED]).is_empty()
 }
 
-/// Disconnects all pods; returns the failures.
+/// Removes the records of the plugins that have replaced the bridge.
+pub(crate) fn forget_plugins(folder: &Path) -> Result<(), NetworkError> {
+    let records = folder.join(REPLACING);
+    std::fs::remove_dir_all(&records).map_err(kernel(records.display().to_string()))
+}
+
+/// Calls DEL for all pods; returns the failures.
 pub(crate) async fn release_all(folder: &Path) -> Vec<NetworkError> {
     let mut failures = Vec::new();
-    for record in files(&folder.join(FOLDER), &[ATTACHED, RELEASED]) {
+    let records = [REPLACING, CHAINED].map(|name| files(&folder.join(name), &[ATTACHED, RELEASED]));
+    for record in records.concat() {
         failures.extend(delete(&record).await.err());
     }
     failures
@@ -175,7 +241,7 @@ pub(crate) async fn release_all(folder: &Path) -> Vec<NetworkError> {
 
 /// Calls DEL for a record, if there is one, and removes it.
 async fn delete(record: &Path) -> Result<(), NetworkError> {
-    if let Some(attachment) = Attachment::read(record) {
+    if let Some(attachment) = Attachment::read(record)? {
         attachment.delete().await?;
     }
     match std::fs::remove_file(record) {
@@ -185,12 +251,27 @@ async fn delete(record: &Path) -> Result<(), NetworkError> {
 }
 
 fn record(folder: &Path, uid: &str) -> PathBuf {
-    folder.join(FOLDER).join(format!("{uid}.{ATTACHED}"))
+    folder.join(format!("{uid}.{ATTACHED}"))
 }
 
-fn files(folder: &Path, extensions: &[&str]) -> Vec<PathBuf> {
+pub(crate) fn files(folder: &Path, extensions: &[&str]) -> Vec<PathBuf> {
     let paths = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let fits =
         |path: &PathBuf| extensions.iter().any(|wanted| path.extension() == Some(wanted.as_ref()));
     paths.filter(|path| fits(path) && path.is_file()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_record_that_cannot_be_read_is_kept_for_del() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let record = dir.path().join("record");
+        // A link to itself cannot be read even by root.
+        std::os::unix::fs::symlink(&record, &record).expect("is linked");
+        assert!(delete(&record).await.is_err());
+        assert!(record.is_symlink());
+    }
 }

@@ -153,7 +153,7 @@ impl Directories for Session {
         let copies = Arc::clone(&self.copies);
         let name = name.to_owned();
         run_blocking(move || {
-            let exists = local_path::exists(&copies.config.data_dir, &name);
+            let exists = local_path::exists(&copies.config.data_dir, &name)?;
             let users = if exists { users::of(&copies, &name)? } else { Vec::new() };
             Ok(DirectoryStatus { exists, pods: users.iter().map(users::User::name).collect() })
         })
@@ -196,7 +196,7 @@ impl Directories for Session {
         let destination = run_blocking(move || {
             let data_dir = &copies.config.data_dir;
             let name = &target.directory;
-            if local_path::exists(data_dir, name)
+            if local_path::exists(data_dir, name)?
                 && let Some(user) = users::of(&copies, name)?.first()
             {
                 let why = format!("{name} is not overwritten while pod {} uses it", user.name());
@@ -246,7 +246,7 @@ fn index_file(data_dir: &Path, name: &str) -> Result<PathBuf> {
     for file in std::fs::read_dir(&folder)?.flatten() {
         let file_name = file.file_name().to_string_lossy().into_owned();
         let mut names = file_name.strip_suffix(".new").into_iter().chain([&*file_name]);
-        if !names.any(|name| local_path::exists(data_dir, name)) {
+        if !names.any(|name| local_path::exists(data_dir, name).unwrap_or(true)) {
             // Another session may have been first.
             let _ = std::fs::remove_file(file.path());
         }

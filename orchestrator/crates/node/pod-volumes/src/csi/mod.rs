@@ -14,7 +14,7 @@ mod watches;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PodSpec;
@@ -29,6 +29,8 @@ use api::{Key, Object, Status};
 use controller_runtime::backend::Scope;
 use controller_runtime::view::{CsiVolume, Node};
 use controller_runtime::{Api, Context, Controller, Describe, Error, Next, WorkQueue, controller};
+use node_host::kubelet_dir;
+use node_host::paths::KUBELET_DIR;
 use pki::jwt::SigningKeys;
 
 use self::operations::{Operation, Unattached};
@@ -119,6 +121,10 @@ impl Describe for Item {
 pub struct Csi {
     pub root: Root,
     node: String,
+    data_dir: PathBuf,
+    claims_kubelet_dir: bool,
+    /// The reason why the node lacks the machine's directory is logged only once.
+    refusal_logged: Once,
     token_keys: SigningKeys,
     state: Mutex<State>,
     work: WorkQueue<Item>,
@@ -147,7 +153,10 @@ impl Csi {
                 .or_default()
                 .extend(user.map(|user| (user, Usage::default())));
         }
-        Self {
+        let csi = Self {
+            data_dir: config.data_dir.clone(),
+            claims_kubelet_dir: config.claims_kubelet_dir,
+            refusal_logged: Once::new(),
             needed: SetOnce::new_with(root.0.exists().then_some(())),
             folders_wanted: watch::Sender::default(),
             folders: RwLock::default(),
@@ -159,7 +168,33 @@ impl Csi {
             changes: watch::Sender::default(),
             metrics,
             devices,
+        };
+
+        // Plugins outside of pods need the directory without any pod that mounts it.
+        if csi.needed.initialized()
+            && let Err(error) = csi.prepare_root()
+        {
+            logging::warn!(%error, "cannot prepare {}", csi.root.0.display());
         }
+        csi
+    }
+
+    /// Prepares the kubelet's directory, and shows it at the machine's real path if that is free.
+    /// Most drivers work without the real path, so its lack is no error.
+    fn prepare_root(&self) -> std::io::Result<()> {
+        let _one_at_a_time = self.state.lock();
+        self.root.prepare()?;
+        if self.claims_kubelet_dir
+            && let Err(why) = kubelet_dir::claim(&self.data_dir)
+        {
+            self.refusal_logged.call_once(|| {
+                logging::info!(
+                    "pods get {} for {KUBELET_DIR}, but the machine's own is not this node's: {why}",
+                    self.root.0.display()
+                );
+            });
+        }
+        Ok(())
     }
 
     /// Waits until a pod has needed the kubelet's directory, now or under an earlier kubelet.
@@ -229,8 +264,7 @@ impl Csi {
         let mut paths =
             spec.volumes.iter().flatten().filter_map(|volume| volume.host_path.as_ref());
         if paths.any(|source| std::path::Path::new(&source.path).starts_with(&self.root.0)) {
-            let _one_at_a_time = self.state.lock();
-            self.root.prepare()?;
+            self.prepare_root()?;
             let _ = self.needed.set(());
         }
 

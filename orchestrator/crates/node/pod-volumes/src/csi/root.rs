@@ -1,8 +1,8 @@
 //! The directory that drivers know as `/var/lib/kubelet`.
 //!
-//! Driver manifests hard-code that path, but a cluster writes only to its data directory. So
-//! `hostPath` volumes below it are redirected to `DATA_DIR/csi`, and drivers are given paths as
-//! they see them.
+//! Driver manifests hard-code that path, but a machine may have several clusters. So `hostPath`
+//! volumes below it are redirected to `DATA_DIR/csi`, and drivers are given paths as they see them.
+//! One cluster also has the real path: see [`node_host::kubelet_dir`].
 //!
 //! ```text
 //! plugins_registry/*.sock                                 registrars
@@ -23,10 +23,9 @@ use nix::mount::{MntFlags, umount2};
 
 use controller_runtime::view::CsiVolume;
 use linux::mountinfo;
-use node_host::paths::{self, KUBELET_DIR};
+use node_host::paths::{self, KUBELET_DIR, PLUGIN_REGISTRY};
 
 const RECORD: &str = "volume.json";
-const REGISTRY: &str = "plugins_registry";
 const OF_POD: &str = "volumes/kubernetes.io~csi";
 
 /// The uid of a pod, and the name of a volume in the pod's folder.
@@ -106,7 +105,7 @@ impl Root {
     /// Makes the folders that every kubelet has, and puts the directory on a shared mount, so that
     /// what a driver mounts in its container reaches the node.
     pub(super) fn prepare(&self) -> io::Result<()> {
-        for part in [REGISTRY, "plugins", "pods", "device-plugins", "pod-resources"] {
+        for part in [PLUGIN_REGISTRY, "plugins", "pods", "device-plugins", "pod-resources"] {
             std::fs::create_dir_all(self.0.join(part))?;
         }
         crate::share_on_node(&self.0)
@@ -131,11 +130,12 @@ impl Root {
     }
 
     pub(super) fn sockets(&self) -> impl Iterator<Item = PathBuf> {
-        children(self.0.join(REGISTRY))
+        children(self.0.join(PLUGIN_REGISTRY))
     }
 
+    /// Whether a mount point has a record, or may have: a volume without one is never unmounted.
     pub(super) fn is_recorded(&self, point: &str) -> bool {
-        self.0.join(point).with_file_name(RECORD).exists()
+        self.0.join(point).with_file_name(RECORD).try_exists().unwrap_or(true)
     }
 
     /// Records durably which volume a mount point belongs to.
@@ -177,24 +177,51 @@ impl Root {
     /// The volumes that may be staged (no user) or published (with their user), by the records on
     /// disk.
     pub(super) fn records(&self) -> Vec<(CsiVolume, Option<User>)> {
-        let read = |directory: &Path| {
-            serde_json::from_slice(&std::fs::read(directory.join(RECORD)).ok()?).ok()
-        };
         let name = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
 
         let staged = children(self.0.join("plugins/kubernetes.io/csi")).flat_map(children);
-        let mut all: Vec<_> = staged.filter_map(|dir| Some((read(&dir)?, None))).collect();
+        let mut all: Vec<_> = staged.filter_map(|dir| Some((read_record(&dir)?, None))).collect();
 
         for pod in children(self.0.join("pods")) {
             all.extend(
                 children(pod.join(OF_POD))
-                    .filter_map(|dir| Some((read(&dir)?, name(&pod).zip(name(&dir))))),
+                    .filter_map(|dir| Some((read_record(&dir)?, name(&pod).zip(name(&dir))))),
             );
         }
         all
     }
 }
 
+/// The volume that is recorded in a directory. A pod that still has it rewrites a damaged record.
+fn read_record(directory: &Path) -> Option<CsiVolume> {
+    let file = directory.join(RECORD);
+    let read = std::fs::read(&file).and_then(|text| Ok(serde_json::from_slice(&text)?));
+    if let Err(error) = &read
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        logging::warn!(
+            "cannot read {} ({error}); if its pod is gone, unmount the volume beside it by hand",
+            file.display()
+        );
+    }
+    read.ok()
+}
+
 fn children(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
     std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_that_cannot_be_read_may_be_of_a_mounted_volume() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let root = Root(dir.path().to_owned());
+        assert!(!root.is_recorded("mount"));
+        // A link to itself cannot be read even by root.
+        std::os::unix::fs::symlink(RECORD, dir.path().join(RECORD)).expect("is linked");
+        assert!(root.is_recorded("mount"));
+    }
 }

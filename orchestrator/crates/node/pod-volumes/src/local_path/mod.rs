@@ -57,7 +57,7 @@ pub fn carry_out(data_dir: &Path, volume: &str, order: &Order) -> io::Result<()>
 /// Deletes a volume unless it holds files. No pod can write between the check and the deletion: the
 /// volume never had a PersistentVolume.
 fn remove_if_empty(data_dir: &Path, name: &str) -> io::Result<()> {
-    if exists(data_dir, name) && open(data_dir, name)?.read_dir()?.next().is_some() {
+    if exists(data_dir, name)? && open(data_dir, name)?.read_dir()?.next().is_some() {
         return Ok(());
     }
     remove(data_dir, name)
@@ -107,9 +107,11 @@ pub(crate) fn enlarge_if_full(data_dir: &Path, name: &str, size: u64) -> io::Res
     Image::new(data_dir, plain(name)?).enlarge_if_full(size)
 }
 
-/// Whether this node has the volume.
-pub(crate) fn exists(data_dir: &Path, name: &str) -> bool {
-    place(data_dir, name).is_ok_and(|path| path.exists())
+/// Whether this node has the volume. One that is missing may be replaced by an older backup, so a
+/// failure of the disk is an error.
+pub(crate) fn exists(data_dir: &Path, name: &str) -> io::Result<bool> {
+    let Ok(path) = place(data_dir, name) else { return Ok(false) };
+    path.try_exists().map_err(at(&path))
 }
 
 /// Deletes a volume for good, if it exists.

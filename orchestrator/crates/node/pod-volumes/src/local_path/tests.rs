@@ -33,6 +33,10 @@ impl Node {
         self.0.path()
     }
 
+    fn has(&self, name: &str) -> bool {
+        exists(self.dir(), name).expect("is readable")
+    }
+
     /// Carries out an order for the directory `VOLUME_n_c`.
     fn order(&self, action: Action, volume: &str, terms: impl Fn(&mut Order)) -> io::Result<()> {
         let mut order = Order::new(action, self.dir().join(format!("storage/{volume}_n_c")));
@@ -48,7 +52,7 @@ impl Node {
         for _twice in 0..2 {
             Trash(self.dir()).put("old_n_c", Some(&claim), now).expect("is moved");
         }
-        assert!(!exists(self.dir(), "old_n_c"));
+        assert!(!self.has("old_n_c"));
     }
 
     fn in_trash(&self) -> String {
@@ -154,7 +158,7 @@ fn a_restored_cluster_gets_only_whole_files_of_its_own_claim_from_the_trash() ->
     fs::remove_file(node.dir().join("storage/.bin/half-deleted/record"))?;
     for uid in ["other", "half-deleted"] {
         undelete(node.dir(), "old_n_c", uid)?;
-        assert!(!exists(node.dir(), "old_n_c"));
+        assert!(!node.has("old_n_c"));
     }
 
     // A volume that exists is never replaced.
@@ -174,7 +178,7 @@ fn a_restored_cluster_gets_only_whole_files_of_its_own_claim_from_the_trash() ->
     let storage = node.dir().join("storage");
     fs::rename(storage.join("old_n_c"), storage.join("old_n_c_1"))?;
     undelete(node.dir(), "old_n_c", "b")?;
-    assert!(!exists(node.dir(), "old_n_c"));
+    assert!(!node.has("old_n_c"));
     fs::remove_dir_all(storage.join("old_n_c_1"))?;
     undelete(node.dir(), "old_n_c", "b")?;
     assert_eq!(node.read("old_n_c")?, "a");
@@ -211,7 +215,7 @@ fn files_come_back_from_the_trash_once_and_never_as_an_empty_volume() {
     // A deletion that was cut short has removed the record first.
     fs::remove_file(node.dir().join("storage/.bin/a/record")).expect("is there");
     node.order(Action::Make, "v", from_trash).expect_err("may be incomplete");
-    assert!(!exists(node.dir(), "v_n_c") && !exists(node.dir(), "w_n_c"));
+    assert!(!node.has("v_n_c") && !node.has("w_n_c"));
     let left = Trash(node.dir()).expire(Instant::now(), &mut FirstSeen::new(), None, &|| false);
     assert_eq!(left.expect("is emptied"), 0);
 }
@@ -312,5 +316,17 @@ fn an_image_goes_through_the_trash_and_is_not_made_anew() {
     node.wait_for_no_loop_device();
     let grow = |order: &mut Order| (order.exists, order.size) = (true, Some(32 * MIB));
     node.order(Action::Make, "v", grow).expect_err("is lost");
-    assert!(!exists(node.dir(), "v_n_c"));
+    assert!(!node.has("v_n_c"));
+}
+
+#[test]
+fn a_volume_that_cannot_be_reached_does_not_count_as_missing() {
+    let node = Node::new();
+    let path = make(node.dir(), "v_n_c", None).expect("is made");
+    fs::remove_dir(&path).expect("is empty");
+    // A link to itself cannot be read even by root.
+    std::os::unix::fs::symlink(&path, &path).expect("is linked");
+
+    assert!(exists(node.dir(), "v_n_c").is_err());
+    assert!(Trash(node.dir()).put("v_n_c", None, 0).is_err());
 }

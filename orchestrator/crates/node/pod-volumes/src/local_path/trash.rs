@@ -59,7 +59,7 @@ pub struct Trash<'a>(pub &'a Path);
 impl Trash<'_> {
     /// Moves a volume into the trash, if it exists. On a full disk it is deleted instead.
     pub fn put(&self, name: &str, claim: Option<&DeletedClaim>, now: i64) -> io::Result<()> {
-        if !super::exists(self.0, name) {
+        if !super::exists(self.0, name)? {
             return Ok(());
         }
 
@@ -232,7 +232,8 @@ pub(crate) fn undelete(data_dir: &Path, name: &str, claim_uid: &str) -> io::Resu
 
 /// The volume that a rewind has made of the entry in `folder`, if it is still on this node.
 fn rewound_volume(data_dir: &Path, folder: &Path) -> Option<String> {
-    fs::read_to_string(folder.join(TAKEN)).ok().filter(|name| super::exists(data_dir, name))
+    let name = fs::read_to_string(folder.join(TAKEN)).ok()?;
+    super::exists(data_dir, &name).unwrap_or(true).then_some(name)
 }
 
 /// Whether this node has the files of a deleted claim. A restored cluster takes them back by itself.

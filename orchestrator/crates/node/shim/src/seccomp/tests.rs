@@ -127,7 +127,11 @@ fn arguments_are_compared_in_all_their_bits() {
 fn a_profile_is_read_as_runc_reads_it() {
     let equals =
         |index: u8, value: u8| json!({"index": index, "op": "SCMP_CMP_EQ", "value": value});
-    let allow = |name: &str, args: &[Value]| json!({"names": [name, "no_such_call"], "action": "SCMP_ACT_ALLOW", "args": args});
+    let allow = |name: &str, args: &[Value]| {
+        json!({
+            "names": [name, "no_such_call"], "action": "SCMP_ACT_ALLOW", "args": args,
+        })
+    };
     let entries = [
         allow("read", &[equals(0, 1), equals(1, 2)]),
         allow("write", &[equals(0, 1), equals(0, 2)]),

@@ -273,7 +273,8 @@ impl<'a> Evaluator<'a> {
     }
 
     fn is_variables(&self, node: &Node) -> bool {
-        matches!(node, Node::Variable(name) if name == "variables" && self.bound.iter().all(|(bound, _)| bound != name))
+        let Node::Variable(name) = node else { return false };
+        name == "variables" && self.bound.iter().all(|(bound, _)| bound != name)
     }
 
     fn variable(&mut self, name: &'a str) -> Outcome {

@@ -27,7 +27,7 @@ fn eval_bool(text: &str) -> Outcome<bool> {
 
 #[test]
 fn true_expressions() {
-    let wrong: Vec<_> = [
+    let expressions = [
         "self.set == [2, 1] && self.list != [2, 1] && 2 in self.list && 'x' in self.a__dash__b",
         "self.at + duration('1h') > timestamp('2020-01-01T00:30:00Z') && self.n / 2.0 == 0.5",
         "size(self.a__dash__b.x) == 1 && self.__namespace__ == self.namespace",
@@ -54,7 +54,9 @@ fn true_expressions() {
         "'a1'.find('[0-9]') == '1' && 'a'.find('b') == '' && 'ba'.matches(self.namespace)",
         "type(ip('::1')) == net.IP && [Object{}].all(o, type(o) == type) && type({}) == map",
         "Object{spec: Object.spec{a: 1}} != {'spec': {'a': 1}}",
-    ].into_iter().map(|text| (text, eval_bool(text))).filter(|(_, outcome)| *outcome != Ok(true)).collect();
+    ];
+    let outcomes = expressions.into_iter().map(|text| (text, eval_bool(text)));
+    let wrong: Vec<_> = outcomes.filter(|(_, outcome)| *outcome != Ok(true)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 

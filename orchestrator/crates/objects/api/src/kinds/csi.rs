@@ -268,10 +268,6 @@ impl UpdateStrategy for Capacities {
 }
 
 impl Validation for Capacities {
-    fn inactive_reason(&self) -> Option<&'static str> {
-        Some("the scheduler does not consider storage capacity")
-    }
-
     fn validate(&self, capacity: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         if let Some(topology) = capacity.get("/nodeTopology") {
             meta::selector(topology, &Path::root("nodeTopology"), causes);

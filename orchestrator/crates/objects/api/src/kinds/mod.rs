@@ -30,7 +30,7 @@ mod limit_range;
 pub mod mirror_pod;
 mod namespace;
 mod network_policy;
-mod node;
+pub mod node;
 mod node_label;
 mod persistent_volume;
 mod persistent_volume_claim;

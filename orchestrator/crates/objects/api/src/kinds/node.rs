@@ -12,8 +12,13 @@ use crate::validate::error::{Causes, Path, entries, items, list, strings, text};
 use crate::validate::{Limits, ip, names};
 use object_model::kind::Resource;
 use object_model::kind::strategy::{
-    CreateStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
+    CreateStrategy, DeleteStrategy, KindStrategy, Scheme, TableConvertor, Validation, impl_defaults,
 };
+
+/// The name of the built-in cloud provider, and the scheme of its provider IDs.
+pub const BUILT_IN_PROVIDER: &str = "orchestrator";
+/// The kubelet's own addresses, on a Node whose `status.addresses` a cloud's controller writes.
+pub const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 
 pub(super) struct Nodes;
 
@@ -62,6 +67,12 @@ impl CreateStrategy for Nodes {
     }
 }
 
+impl DeleteStrategy for Nodes {
+    fn ends_node_binding(&self) -> bool {
+        true
+    }
+}
+
 impl Validation for Nodes {
     fn validate(&self, node: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(node, causes);
@@ -82,7 +93,9 @@ impl Validation for Nodes {
             let why = "node updates may not change podCIDR except from \"\" to valid";
             causes.forbidden(&path.child("podCIDRs"), why);
         }
-        if changed("providerID") {
+        // Unlike upstream, the built-in provider's ID may go, so that a cloud can adopt the node.
+        let provider = before.text("/spec/providerID").and_then(|id| id.split_once("://"));
+        if changed("providerID") && provider.is_none_or(|(name, _)| name != BUILT_IN_PROVIDER) {
             let verb = if new["providerID"].is_null() { "cleared" } else { "modified" };
             causes.invalid(
                 &path.child("providerID"),
@@ -114,7 +127,7 @@ impl TableConvertor for Nodes {
     }
 }
 
-impl_defaults!(Nodes: UpdateStrategy, DeleteStrategy, Allocation);
+impl_defaults!(Nodes: UpdateStrategy, Allocation);
 
 fn check(node: &Object, causes: &mut Causes) {
     let (spec, path, mut seen) = (&node["spec"], Path::root("spec"), BTreeSet::new());

@@ -264,7 +264,11 @@ mod tests {
 
     #[test]
     fn a_pod_that_shrinks_counts_until_its_node_has_followed() {
-        let sized = |name, cpu| json!({"name": name, "resources": {"requests": {"cpu": cpu}, "limits": {"cpu": cpu}}});
+        let sized = |name, cpu| {
+            json!({
+                "name": name, "resources": {"requests": {"cpu": cpu}, "limits": {"cpu": cpu}},
+            })
+        };
         let mut pod = object(json!({"containers": [sized("a", "1"), sized("b", "2")]}));
         pod.set("/status/containerStatuses", [sized("b", "1"), sized("a", "3")]);
         assert_eq!(shown(&POD, &pod), "count/pods=1 cpu=4 limits.cpu=4 pods=1 requests.cpu=4");

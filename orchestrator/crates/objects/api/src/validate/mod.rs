@@ -12,7 +12,6 @@ pub(crate) mod testing;
 
 use self::error::Causes;
 pub use self::error::{invalid_value, required};
-use super::kinds::{SERVICE, service};
 use super::lifecycle::Subresource;
 use super::object::Object;
 use super::status::Cause;
@@ -20,18 +19,9 @@ use super::warnings::Warnings;
 use object_model::kind::Kind;
 pub use object_model::validate::*;
 
-/// Validates a new object.
+/// Validates a new object. The registry checks the families and addresses of a Service itself,
+/// because it knows all ranges.
 pub fn create(kind: &Kind, object: &Object, limits: Limits) -> Vec<Cause> {
-    let mut causes = create_in_any_range(kind, object, limits);
-    if kind == &*SERVICE {
-        causes.extend(service::check_in_range(None, object, limits.service_cidr.into()));
-    }
-    causes
-}
-
-/// Like [`create`], but ignores [`Limits::service_cidr`]. The registry checks the families and
-/// addresses of Services itself, because it knows all ranges.
-pub fn create_in_any_range(kind: &Kind, object: &Object, limits: Limits) -> Vec<Cause> {
     let mut causes = Causes::default();
     meta::check(kind, object, &mut causes);
     meta::name_prefix(kind, object, &mut causes);
@@ -42,24 +32,8 @@ pub fn create_in_any_range(kind: &Kind, object: &Object, limits: Limits) -> Vec<
 
 /// Validates an update of an object or subresource. Errors that the stored object already had
 /// are ratcheted away: an older version may have stored it, and its finalizers must stay removable.
+/// `warnings` gets the rules that unchanged values of a custom object break.
 pub fn update(
-    kind: &Kind,
-    subresource: Subresource,
-    before: &Object,
-    after: &Object,
-    limits: Limits,
-) -> Vec<Cause> {
-    let mut causes =
-        update_and_warn(kind, subresource, before, after, limits, &Warnings::default());
-    if kind == &*SERVICE && subresource == Subresource::Main {
-        causes.extend(service::check_in_range(Some(before), after, limits.service_cidr.into()));
-    }
-    causes
-}
-
-/// Like [`update`], and warns of the rules that unchanged values of a custom object break.
-/// Ignores [`Limits::service_cidr`], as [`create_in_any_range`] does.
-pub fn update_and_warn(
     kind: &Kind,
     subresource: Subresource,
     before: &Object,
@@ -155,7 +129,9 @@ mod tests {
         };
         let old = pod(&["example.com/hold"], "a:1");
         assert!(!create(&kinds::POD, &old, limits).is_empty(), "the name is refused today");
-        let update = |new: &Object| update(&kinds::POD, Subresource::Main, &old, new, limits);
+        let warnings = Warnings::default();
+        let update =
+            |new: &Object| update(&kinds::POD, Subresource::Main, &old, new, limits, &warnings);
         assert!(update(&pod(&[], "a:1")).is_empty());
         let fields: Vec<_> = update(&pod(&["no name"], "")).into_iter().map(|c| c.field).collect();
         assert_eq!(

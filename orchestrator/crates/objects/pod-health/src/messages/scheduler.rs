@@ -29,6 +29,8 @@ pub(crate) enum ReasonKind<'a> {
     ExistingPodsAntiAffinity,
     ClaimInUse,
     VolumeNodeAffinity,
+    VolumeZone,
+    NoFreeStorage,
     VolumeHeld,
     NoVolumeToBind,
     VolumeLimit,
@@ -56,6 +58,8 @@ const PHRASES: &[(&str, ReasonKind<'static>)] = &[
     ("existing pods anti-affinity", ReasonKind::ExistingPodsAntiAffinity),
     ("ReadWriteOncePod", ReasonKind::ClaimInUse),
     ("PersistentVolume's node affinity", ReasonKind::VolumeNodeAffinity),
+    ("no available volume zone", ReasonKind::VolumeZone),
+    ("enough free storage", ReasonKind::NoFreeStorage),
     ("being moved or restored", ReasonKind::VolumeHeld),
     ("persistent volumes to bind", ReasonKind::NoVolumeToBind),
     ("max volume count", ReasonKind::VolumeLimit),
@@ -122,6 +126,8 @@ mod tests {
                 ReasonKind::VolumeNodeAffinity,
             ),
             ("node(s) exceed max volume count", ReasonKind::VolumeLimit),
+            ("node(s) had no available volume zone", ReasonKind::VolumeZone),
+            ("node(s) did not have enough free storage", ReasonKind::NoFreeStorage),
         ] {
             let message = format!("0/3 nodes are available: 1 Too many pods, 2 {text}.");
             let reasons = parse(&message);

@@ -113,6 +113,11 @@ fn the_built_in_dns_needs_no_endpoints() {
     dns.set("/metadata/namespace", "kube-system");
     let related = Related { slices: Some(Vec::new()), ..Related::default() };
     says(&related::explain(Subject::Service, &dns, &related, NOW), Level::Clear, "");
+
+    let mut upstream = object("Service", "upstream", "spec: {selector: {k8s-app: kube-dns}}");
+    upstream.set("/metadata/namespace", "kube-system");
+    let related = Related { pods: Some(Vec::new()), ..Related::default() };
+    says(&related::explain(Subject::Service, &upstream, &related, NOW), Level::Clear, "");
 }
 
 #[test]

@@ -52,7 +52,7 @@ pub use self::policy::Network;
 pub use self::report::{Answer, Question, Report};
 pub use self::running::{read_before_change, settings_read_at_start};
 pub use self::survey::{Problem, Survey};
-pub use self::unscheduled::claim_names;
+pub use self::unscheduled::{claim_event, claim_names};
 use crate::container::{self, Fault};
 pub use crate::messages::scheduler::{Reason, reasons};
 use crate::rules::{Cause, Diagnosis, Stage};

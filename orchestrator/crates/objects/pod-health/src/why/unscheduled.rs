@@ -74,8 +74,55 @@ fn preemption(pod: &Object, facts: &Facts) -> Option<Finding> {
     Some(Finding::new(cause, "Wait until their grace periods end.").with(victims))
 }
 
+/// The event that tells best why a claim has no volume, of its `events` with the newest last.
+///
+/// Each refusal by a provisioner is followed at once by the routine events of the next attempt.
+pub fn claim_event(events: &[Value]) -> Option<&Value> {
+    let is_of_attempt = |event: &&Value| {
+        let reason = text(&event["reason"]);
+        matches!(reason, "Provisioning" | "ExternalProvisioning" | "WaitForPodScheduled")
+    };
+    let outcome = events.iter().rfind(|event| !is_of_attempt(event));
+    outcome.filter(|event| refusal(event).is_some()).or_else(|| events.last())
+}
+
+/// The message of an event in which a provisioner says that it has failed.
+fn refusal(event: &Value) -> Option<&str> {
+    let message = text(&event["message"]);
+    let is_refusal = event["reason"] == "ProvisioningFailed"
+        && (message.contains("failed to provision volume") || message.contains("rpc error"));
+    is_refusal.then_some(message)
+}
+
+/// The finding for a claim that its provisioner has refused with this message.
+fn refused(claim: &Object, message: &str) -> Finding {
+    /// The code that CSI prescribes, and the words of drivers that use another.
+    const NO_ROOM: [&str; 5] =
+        ["resourceexhausted", "no space", "enough space", "free space", "insufficient capacity"];
+
+    let name = claim.name();
+    let lowercase = message.to_lowercase();
+    let finding = if NO_ROOM.iter().any(|phrase| lowercase.contains(phrase)) {
+        let size = field(claim, "/spec/resources/requests/storage");
+        Finding::new(
+            format!("The driver has no room for the {size} of the claim {name}."),
+            "Add or free space in its storage, or create the claim anew with a smaller request.",
+        )
+    } else {
+        Finding::new(
+            format!("The provisioner has refused the claim {name}."),
+            "Correct what it reports. It tries again by itself.",
+        )
+    };
+    finding.with([message])
+}
+
 /// Nothing for a claim that in turn waits for the pod's node.
 pub(super) fn unbound(claim: &Object, event: Option<&Value>) -> Option<Finding> {
+    if let Some(message) = event.and_then(refusal) {
+        return Some(refused(claim, message));
+    }
+
     let reason = event.map_or("", |event| text(&event["reason"]));
     if matches!(reason, "WaitForFirstConsumer" | "WaitForPodScheduled")
         && claim.annotation(object_model::storage::SELECTED_NODE).is_none()
@@ -95,6 +142,7 @@ pub(super) fn unbound(claim: &Object, event: Option<&Value>) -> Option<Finding> 
 }
 
 /// The details of one of the scheduler's reasons, and its remedy.
+#[expect(clippy::too_many_lines, reason = "it is a table, with one arm for each reason")]
 fn advice(pod: &Object, facts: &Facts, kind: ReasonKind<'_>) -> (Vec<String>, String) {
     let terms =
         |side| list(pod.items(&format!("/spec/affinity/{side}/{REQUIRED}")).iter().map(term));
@@ -118,6 +166,14 @@ fn advice(pod: &Object, facts: &Facts, kind: ReasonKind<'_>) -> (Vec<String>, St
             "Give this pod its own claim, or stop the other pod that uses the claim."
         }
         ReasonKind::VolumeNodeAffinity => return volume_affinity(pod),
+        ReasonKind::VolumeZone => {
+            "Make room for the pod in the zone and region that the labels of its volume name."
+        }
+        ReasonKind::NoFreeStorage => &format!(
+            "Add or free space for the claim's storage class, or request less. Its driver reports \
+             this much: {}",
+            advice::command!("get csistoragecapacities -A")
+        ),
         ReasonKind::VolumeHeld => &format!(
             "Wait: `{}` shows how far that is.",
             advice::command!("volume ls -n {}", namespace(pod))

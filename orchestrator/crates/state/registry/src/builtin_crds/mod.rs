@@ -1,7 +1,9 @@
 //! The CustomResourceDefinitions that are part of the program, as `make.py` has packed them.
 //!
-//! A master creates those that are missing when it starts. It never changes or deletes one, so a
-//! cluster may have another release of them, or none.
+//! A master creates those that are missing, and never changes one. So a cluster may have another
+//! release of them, or none. An unused one [gives way](takeover) to a client's copy.
+
+mod takeover;
 
 use std::io::{BufRead as _, BufReader};
 
@@ -12,6 +14,7 @@ use api::kinds::strategy::KindStrategy;
 use api::kinds::{CUSTOM_RESOURCE_DEFINITION, Resource};
 use api::{Key, Kind, Kinds, Object, Status, impl_defaults};
 
+pub use self::takeover::Bundled;
 use crate::Registry;
 
 /// The definitions of one API group, from one release of it.
@@ -24,6 +27,8 @@ pub struct Bundle {
     plurals: &'static str,
     /// The annotations that name a definition's release, with their values in this bundle.
     release: &'static [(&'static str, &'static str)],
+    /// The kind, plural and name of the class that the built-in controller creates.
+    class: [&'static str; 3],
     /// The definitions as gzipped JSON, one on each line.
     packed: &'static [u8],
 }
@@ -37,6 +42,7 @@ pub static GATEWAY_API: Bundle = Bundle {
         ("gateway.networking.k8s.io/bundle-version", "v1.6.3"),
         ("gateway.networking.k8s.io/channel", "standard"),
     ],
+    class: ["GatewayClass", "gatewayclasses", "orchestrator"],
     packed: include_bytes!("gateway-api.jsonl.gz"),
 };
 
@@ -45,17 +51,19 @@ pub static VOLUME_SNAPSHOTS: Bundle = Bundle {
     group: "snapshot.storage.k8s.io",
     plurals: "volumesnapshotclasses volumesnapshotcontents volumesnapshots",
     release: &[],
+    class: ["VolumeSnapshotClass", "volumesnapshotclasses", "local-path"],
     packed: include_bytes!("volume-snapshots.jsonl.gz"),
 };
+
+static ALL: [&Bundle; 2] = [&GATEWAY_API, &VOLUME_SNAPSHOTS];
 
 impl Bundle {
     /// Creates the definitions that are missing. If the cluster has any from another release, none is
     /// created: controllers expect all kinds of the group to be from the release that they know.
     #[tasks::boxed]
-    pub async fn install(&self, registry: &Registry) -> Result<(), Status> {
+    pub async fn install(&'static self, registry: &Registry) -> Result<(), Status> {
         let mut missing = Vec::new();
-        for plural in self.plurals.split(' ') {
-            let key = Key::cluster(format!("{plural}.{}", self.group));
+        for key in self.members().map(Bundled::key) {
             match registry.find(&CUSTOM_RESOURCE_DEFINITION, &key).await? {
                 Some(found) if !self.is_release_of(&found) => return Ok(()),
                 Some(_) => {}
@@ -69,6 +77,20 @@ impl Bundle {
         let wanted = self.definitions().filter(|definition| missing.contains(&definition.key()));
         let writes = wanted.map(|wanted| crate::custom::install(registry, wanted));
         try_join_all(Vec::from_iter(writes)).await.map(drop)
+    }
+
+    /// Deletes the definitions that no client has written and that hold no objects.
+    #[tasks::boxed]
+    pub async fn remove_unused(&'static self, registry: &Registry) -> Result<(), Status> {
+        for member in self.members() {
+            member.remove_stand_in(registry).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether every kind has a definition, of whatever release.
+    pub fn is_served(&self, kinds: &Kinds) -> bool {
+        self.plurals.split(' ').all(|plural| self.served(plural, kinds).is_some())
     }
 
     /// The definitions, unpacked.
@@ -89,6 +111,15 @@ impl Bundle {
     /// changes of their definition.
     pub fn watched(&self, kind: &'static str, plural: &'static str, namespaced: bool) -> Kind {
         Kind::new(Watched { group: self.group, kind, plural, namespaced })
+    }
+
+    fn members(&'static self) -> impl Iterator<Item = Bundled> {
+        self.plurals.split(' ').map(move |plural| Bundled { bundle: self, plural })
+    }
+
+    fn default_class(&self) -> (Kind, Key) {
+        let [kind, plural, name] = self.class;
+        (self.watched(kind, plural, false), Key::cluster(name))
     }
 
     /// Whether a stored definition is from the same release as this bundle.
@@ -125,7 +156,7 @@ mod tests {
     /// They are stored without validation.
     #[test]
     fn each_resource_has_a_valid_definition() {
-        for bundle in [&GATEWAY_API, &VOLUME_SNAPSHOTS] {
+        for bundle in ALL {
             let (kind, mut plurals) = (&*CUSTOM_RESOURCE_DEFINITION, Vec::new());
             for mut definition in bundle.definitions() {
                 kind.scheme().set_defaults(&mut definition);

@@ -68,8 +68,13 @@ impl Rounds {
     }
 }
 
+/// Whether the kind's objects are policies, their bindings, or webhook configurations.
+pub(super) fn configures_hooks(kind: &Kind) -> bool {
+    kind.group == ADMISSION_GROUP
+}
+
 pub(super) fn is_policy_or_binding(kind: &Kind) -> bool {
-    kind.group == ADMISSION_GROUP && !kind.kind.ends_with("WebhookConfiguration")
+    configures_hooks(kind) && !kind.kind.ends_with("WebhookConfiguration")
 }
 
 /// Patches and expressions count on Go's `resources: {}` and the like.
@@ -86,7 +91,7 @@ fn is_conditional_policy(hook: &Hook) -> bool {
 /// through its start, or nobody could delete the damaged object, and nodes must not look dead.
 fn keeps_cluster_running(actor: &Actor, kind: &Kind) -> bool {
     let is_heartbeat = actor.node().is_some() && (*kind == *NODE || *kind == *LEASE);
-    is_heartbeat || actor.user == "system:apiserver" || kind.group == ADMISSION_GROUP
+    is_heartbeat || actor.user == "system:apiserver" || configures_hooks(kind)
 }
 
 impl<'a> Write<'a> {
@@ -288,9 +293,7 @@ impl Admission<'_> {
         old: Option<&Object>,
         new: Option<&Object>,
     ) -> Result<Option<&Kind>, Status> {
-        if self.attributes.kind.group == ADMISSION_GROUP
-            && matches!(hook.action, Action::Webhook(_))
-        {
+        if configures_hooks(self.attributes.kind) && matches!(hook.action, Action::Webhook(_)) {
             return Ok(None);
         }
 

@@ -257,13 +257,16 @@ impl HookCall<'_> {
     }
 
     async fn find_params(&self, kind: &Kind, reference: &Value) -> Result<Vec<Object>, String> {
+        const NEEDLESS_NAMESPACE: &str =
+            "paramRef.namespace must not be provided for a cluster-scoped `paramKind`";
+        const NO_NAMESPACE: &str = "cannot use namespaced paramRef in policy binding that matches \
+                                    cluster-scoped resources";
+
         let registry = self.admission.registry;
         let namespace = match (kind.namespaced, text(reference, "namespace")) {
             (false, "") => None,
-            (false, _) => Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`")?,
-            (true, "") => Some(self.admission.namespace.ok_or(
-                "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources",
-            )?),
+            (false, _) => return Err(NEEDLESS_NAMESPACE.into()),
+            (true, "") => Some(self.admission.namespace.ok_or(NO_NAMESPACE)?),
             (true, named) => Some(named),
         };
         let selector = match reference.get("selector").map(LabelSelector::from_json) {

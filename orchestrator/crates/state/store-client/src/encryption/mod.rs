@@ -95,7 +95,7 @@ impl KeyFile {
         };
         // In this order, because a rotation writes them in the other.
         let first = read(SEED);
-        if self.path.with_file_name(SEEDS).exists() {
+        if self.path.with_file_name(SEEDS).try_exists().unwrap_or(true) {
             return read(SEEDS);
         }
         Ok(format!("{NO_TAG} {}", String::from_iter(first?.split_ascii_whitespace())))

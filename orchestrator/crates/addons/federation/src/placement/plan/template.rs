@@ -19,12 +19,13 @@ use controller_runtime::references::{self, Reference};
 
 const METADATA_MAPS: [&str; 2] = ["/metadata/labels", "/metadata/annotations"];
 /// Annotations that each cluster keeps for itself.
-const LOCAL_ANNOTATIONS: [&str; 5] = [
+const LOCAL_ANNOTATIONS: [&str; 6] = [
     WITHDRAW,
     "deployment.kubernetes.io/revision",
     "deprecated.daemonset.template.generation",
     "kubectl.kubernetes.io/last-applied-configuration",
     "kubernetes.io/service-account.uid",
+    "orchestrator.local/pushed-images",
 ];
 
 #[derive(Debug, Clone, PartialEq)]

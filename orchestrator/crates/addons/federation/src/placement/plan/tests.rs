@@ -273,7 +273,13 @@ fn a_rollout_ends_only_when_it_has_ended_in_every_member() {
 
 #[test]
 fn a_job_completes_with_its_last_copy_and_fails_with_its_first() {
-    let ended = |how: &str, at: &str| json!({"startTime": "1", "completionTime": at, "conditions": [{"type": how, "status": "True"}]});
+    let ended = |how: &str, at: &str| {
+        json!({
+            "startTime": "1",
+            "completionTime": at,
+            "conditions": [{"type": how, "status": "True"}],
+        })
+    };
     for (last, end) in [("Complete", Some("5")), ("Failed", None)] {
         let mut hub = Input::with("Job", &json!({}), &json!({}));
         hub.report("ap", &ended("Complete", "5"));
@@ -359,7 +365,11 @@ fn a_claim_is_deleted_only_with_its_template_and_never_from_a_former_member() {
 
 #[test]
 fn old_dependencies_stay_until_the_rollout_has_ended() {
-    let mounting = |name: &str| json!({"replicas": 1, "template": {"spec": {"volumes": [{"configMap": {"name": name}}]}}});
+    let mounting = |name: &str| {
+        json!({
+            "replicas": 1, "template": {"spec": {"volumes": [{"configMap": {"name": name}}]}},
+        })
+    };
     let names = |hub: &Input, member: &str| {
         Vec::from_iter(hub.works[member].spec.all_dependencies().map(|it| it.name.clone()))
     };
@@ -373,7 +383,10 @@ fn old_dependencies_stay_until_the_rollout_has_ended() {
 
 #[test]
 fn an_override_reaches_its_members_and_a_broken_one_changes_nothing() {
-    let replacing = |path: &str| json!({"overrides": [{"clusterNames": ["eu"], "patch": [{"op": "replace", "path": path, "value": 5}]}]});
+    let replacing = |path: &str| {
+        let patch = json!([{"op": "replace", "path": path, "value": 5}]);
+        json!({"overrides": [{"clusterNames": ["eu"], "patch": patch}]})
+    };
     let mut hub = Input::running(1, &replacing("/spec/replicas"));
     assert_eq!((hub.settle().as_str(), hub.counts()), ("ap=1 eu=5 us=1", [1, 1, 1, 1]));
     for path in ["/spec/no/such", "/metadata/name", "/metadata/labels"] {

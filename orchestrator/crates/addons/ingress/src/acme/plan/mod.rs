@@ -8,12 +8,13 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use reverse_proxy::Right;
 use serde::{Deserialize, Serialize};
 
 use crate::acme::ledger::{HOUR, Ledger, Pending};
 use crate::acme::source::{Hosts, Request};
 use crate::acme::time_text;
-use crate::host_owners::{Owners, Right};
+use crate::host_owners::Owners;
 
 /// The most hosts that Let's Encrypt puts into a certificate.
 const HOSTS_MAX: usize = 100;

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use api::validate::error::{list, text};
 use api::{Ips, Key};
+use reverse_proxy::{Right, model};
 
 use super::Fault;
 use super::listener::{self, Listener, Port, Section, Wire};
@@ -15,8 +16,7 @@ use super::placement::Placement;
 use super::reader::Reader;
 use crate::gateway::objects::{Id, ObjectKind, Stored, Version};
 use crate::gateway::{CLASS, CONTROLLER};
-use crate::host_owners::{Claim, Claimant, Right, Usage};
-use crate::model;
+use crate::host_owners::{Claim, Claimant, Usage};
 
 /// The most ListenerSets of a Gateway. A change of one compiles them all.
 const LISTENER_SETS_MAX: usize = 1000;

@@ -6,12 +6,13 @@ use serde_json::Value;
 
 use api::Key;
 use api::validate::error::{list, text};
+use reverse_proxy::Scheme;
+use reverse_proxy::model::{self, ClientValidation, ListenerId, ListenerProtocol, Termination};
 
 use super::Fault;
 use super::placement::Placement;
 use super::reader::Reader;
 use crate::gateway::objects::{GROUP, Id, ObjectKind};
-use crate::model::{self, ClientValidation, ListenerId, ListenerProtocol, Scheme, Termination};
 
 /// A port of a Gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -30,6 +30,8 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use api::{Key, Object};
+use reverse_proxy::model::{self, ListenerId, Origin};
+use reverse_proxy::{Budget, Scheme, SharedListener};
 
 pub(crate) use self::gateway::Gateway;
 pub(crate) use self::listener::Port;
@@ -44,8 +46,6 @@ pub(crate) use self::services::{DesiredService, digest, gateway_of, service_key}
 pub(crate) use self::status::Exposure;
 use crate::gateway::objects::{Id, ObjectKind, Stored};
 use crate::host_owners::{Claim, Usage};
-use crate::model::{self, Budget, ListenerId, Origin, Scheme};
-use crate::port::SharedListener;
 
 /// The reason and the message of a condition that reports a problem.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::Key;
+use reverse_proxy::Scheme;
+use reverse_proxy::model::ListenerId;
 
 use super::Fault;
 use super::gateway::Gateway;
 use super::listener::{Listener, Port, Section};
 use crate::host_owners::Owners;
-use crate::model::{ListenerId, Scheme};
 
 /// Each port takes a socket on every master.
 pub(crate) const PORTS_MAX: u16 = 1000;

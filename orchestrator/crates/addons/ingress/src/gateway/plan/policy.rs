@@ -7,11 +7,11 @@ use serde_json::Value;
 
 use api::Key;
 use api::validate::error::{list, text};
+use reverse_proxy::{BackendTls, SubjectAltName};
 
 use super::Fault;
 use super::reader::Reader;
 use crate::gateway::objects::{Id, Stored, Version};
-use crate::model::{BackendTls, SubjectAltName};
 
 pub(super) struct Policy {
     pub(super) version: Version,

@@ -17,14 +17,15 @@ use api::{HasFamily as _, IpRanges, Key, Object};
 use controller_runtime::Cache;
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Namespace, Service, ServiceCidr};
+use reverse_proxy::tls::certificate;
+use reverse_proxy::{Right, host_key};
 
 use super::Fault;
 use super::gateway::Parent;
 use super::policy::Policies;
 use crate::classes::Classified;
 use crate::gateway::objects::{GROUP, Id, ObjectKind, Stored};
-use crate::host_owners::{Owners, Right, host_key};
-use crate::model::certificate;
+use crate::host_owners::Owners;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Input {

@@ -7,16 +7,16 @@ use serde_json::Value;
 
 use api::Key;
 use api::validate::error::{list, text};
+use reverse_proxy::model::{self, ListenerId};
+use reverse_proxy::{Allowance, Right, is_challenge_path};
 
 use super::Fault;
 use super::gateway::{ClientCertificate, Parent};
 use super::listener::Section;
 use super::reader::Reader;
 use super::rules::Rules;
-use crate::claims::is_challenge_path;
 use crate::gateway::objects::{Id, ObjectKind, Stored};
-use crate::host_owners::{Claim, Claimant, Right, Usage};
-use crate::model::{self, Allowance, ListenerId};
+use crate::host_owners::{Claim, Claimant, Usage};
 
 /// The most host names of one route, counting each on each of its listeners.
 const HOSTNAMES_MAX: usize = 4096;

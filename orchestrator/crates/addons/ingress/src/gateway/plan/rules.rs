@@ -13,15 +13,16 @@ use serde_json::Value;
 
 use api::Key;
 use api::validate::error::{list, text};
+use reverse_proxy::model::{
+    Action, Backend, Filter, HeaderModifier, Match, PathModifier, Redirect, Rule, Target, Text,
+    Timeouts,
+};
+use reverse_proxy::{Allowance, BackendTls, Cors, CorsPolicy, Pattern, Scheme};
 
 use super::Fault;
 use super::gateway::ClientCertificate;
 use super::reader::Reader;
 use crate::gateway::objects::{Id, ObjectKind};
-use crate::model::{
-    Action, Allowance, Backend, BackendTls, Cors, CorsPolicy, Filter, HeaderModifier, Match,
-    PathModifier, Pattern, Redirect, Rule, Scheme, Target, Text, Timeouts,
-};
 
 /// The fields of a rule that only the experimental channel has.
 const EXPERIMENTAL: [&str; 2] = ["retry", "sessionPersistence"];

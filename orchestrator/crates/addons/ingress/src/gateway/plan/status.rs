@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use serde_json::{Value, json};
 
 use api::Key;
+use reverse_proxy::Scheme;
 
 use super::gateway::{self, Gateway, Owner};
 use super::listener::{Listener, Port};
@@ -15,7 +16,6 @@ use super::route::Attachment;
 use super::{Fault, Plan, service_key};
 use crate::gateway::CONTROLLER;
 use crate::gateway::objects::{GROUP, Id, ObjectKind};
-use crate::model::Scheme;
 
 /// What passes the conformance suite, in alphabetical order. The suite runs the tests of these.
 const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute \

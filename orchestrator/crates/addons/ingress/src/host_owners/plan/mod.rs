@@ -14,8 +14,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::host_owners::claim::{Claim, Namespaces, Right, SHARE, Usage, host_key};
-use crate::host_owners::record::Record;
+use reverse_proxy::{Namespaces, Record, Records};
+
+use crate::host_owners::claim::{Claim, Usage};
+use crate::host_owners::record::{accepts, earned_protection, refreshed};
 
 /// An owner can delete and create its objects within this time without losing their hosts.
 pub(crate) const RELEASE_SECONDS: u32 = 30;
@@ -52,7 +54,7 @@ pub(crate) struct Write {
     pub(crate) value: Option<Vec<u8>>,
 }
 
-/// All maps and sets of hosts go by [`host_key`].
+/// All maps and sets of hosts go by [`reverse_proxy::host_key`].
 #[derive(Default)]
 pub(crate) struct Plan {
     pub(crate) listed: BTreeSet<Source>,
@@ -64,7 +66,7 @@ pub(crate) struct Plan {
     wide_claimants: BTreeMap<String, Namespaces>,
     claims: Claims,
     /// The decisions in force.
-    records: BTreeMap<String, Arc<Record>>,
+    pub(crate) records: Records,
     /// How many of these each namespace owns.
     owned_counts: BTreeMap<String, usize>,
     stored: BTreeMap<String, Stored>,
@@ -95,30 +97,6 @@ impl Claims {
 impl Plan {
     pub(crate) fn has_started(&self) -> bool {
         self.has_started
-    }
-
-    pub(crate) fn owner(&self, host: &str) -> Option<&str> {
-        Some(&self.records.get(host_key(host))?.owner)
-    }
-
-    pub(crate) fn refusal(&self, right: Right, host: &str, namespace: &str) -> Option<String> {
-        let key = host_key(host);
-        let remedy = format!("with the annotation {SHARE}={namespace}");
-        match self.records.get(key) {
-            Some(record) if record.grants(right, namespace) => None,
-            Some(record) => Some(format!(
-                "The host {host} belongs to namespace {}, which can share it {remedy}.",
-                record.owner
-            )),
-            None => {
-                let (wildcard, record) = self.reservation(key, namespace)?;
-                Some(format!(
-                    "The host {host} is reserved by the wildcard *{wildcard} of namespace {}, \
-                     which can share that wildcard {remedy}.",
-                    record.owner
-                ))
-            }
-        }
     }
 
     pub(crate) fn set_claims(&mut self, object: String, claims: Vec<Claim>) {
@@ -159,7 +137,7 @@ impl Plan {
 
     /// Returns the record that it replaces.
     fn set_record(&mut self, key: &str, new: Option<Arc<Record>>) -> Option<Arc<Record>> {
-        let old = self.records.remove(key);
+        let old = self.records.by_key.remove(key);
         if let Some(old) = &old {
             let count = self.owned_counts.get_mut(&old.owner).expect("it was counted");
             *count -= 1;
@@ -172,7 +150,7 @@ impl Plan {
         }
         if let Some(new) = new {
             *self.owned_counts.entry(new.owner.clone()).or_default() += 1;
-            self.records.insert(key.to_owned(), new);
+            self.records.by_key.insert(key.to_owned(), new);
         }
         old
     }
@@ -221,13 +199,13 @@ impl Plan {
         let mut dirty = Vec::from_iter(std::mem::take(&mut self.dirty));
         dirty.sort_by_key(|(key, _)| (key.starts_with('.'), Reverse(key.len())));
         for (key, is_overruled) in dirty {
-            let old = self.records.get(&key).cloned();
+            let old = self.records.by_key.get(&key).cloned();
             let full_owner = old.as_ref().map(|old| &old.owner).filter(|it| !self.has_room(it));
             let had_refusal = self.has_refusal(&key);
             self.settle_host(&key);
 
             // Names without an owner wait for a reservation to end, or for room in their namespace.
-            let is_different = old.as_ref() != self.records.get(&key);
+            let is_different = old.as_ref() != self.records.by_key.get(&key);
             if full_owner.is_some_and(|owner| self.has_room(owner)) {
                 self.mark_unowned_below("");
             } else if key.starts_with('.') && (is_overruled || is_different) {
@@ -250,9 +228,9 @@ impl Plan {
 
     /// Whether a claim to the host is left without admission.
     fn has_refusal(&self, key: &str) -> bool {
-        let is_refused = |claim: &&Claim| match self.records.get(key) {
-            Some(record) => !record.accepts(claim),
-            None => self.reservation(key, claim.namespace()).is_some(),
+        let is_refused = |claim: &&Claim| match self.records.by_key.get(key) {
+            Some(record) => !accepts(record, claim),
+            None => self.records.reservation(key, claim.namespace()).is_some(),
         };
         self.unowned.contains(&reversed(key)) || self.claims.of(key).iter().any(is_refused)
     }
@@ -277,7 +255,7 @@ impl Plan {
 
         let is_lapsing = |record: &Record| {
             !is_claimed(record, &claims)
-                || record.earned_protection(key, &claims) < record.protection
+                || earned_protection(record, key, &claims) < record.protection
         };
         if record.is_some_and(|it| self.can_judge(&it) && is_lapsing(&it)) {
             self.releasing.entry(key.to_owned()).or_insert(RELEASE_SECONDS);
@@ -297,18 +275,18 @@ impl Plan {
         if stored.is_some_and(|stored| !self.can_judge(stored)) {
             return stored.cloned();
         }
-        let current = self.records.get(key).map(|it| &**it).filter(|it| self.can_judge(it));
+        let current = self.records.by_key.get(key).map(|it| &**it).filter(|it| self.can_judge(it));
         let claims = self.claims.of(key);
         let held = if self.releasing.get(key) == Some(&0) { None } else { current };
 
         let kept = stored.into_iter().chain(current).find(|it| is_claimed(it, &claims));
         let mut record = match kept {
-            Some(kept) => kept.clone().refreshed(&claims),
+            Some(kept) => refreshed(kept.clone(), &claims),
             None if held.is_some() => return held.cloned(),
-            None => self.assign(key, current, &claims)?.refreshed(&claims),
+            None => refreshed(self.assign(key, current, &claims)?, &claims),
         };
         let held_protection = held.map(|held| held.protection).unwrap_or_default();
-        record.protection = record.earned_protection(key, &claims).max(held_protection);
+        record.protection = earned_protection(&record, key, &claims).max(held_protection);
         Some(record)
     }
 
@@ -317,7 +295,7 @@ impl Plan {
         // Namespaces that share the host already come before those that have waited.
         if let Some(released) = released {
             let mut heirs =
-                Vec::from_iter(claims.iter().copied().filter(|it| released.accepts(it)));
+                Vec::from_iter(claims.iter().copied().filter(|it| accepts(released, it)));
             heirs.sort_by_key(|claim| claim.usage == Usage::Detached);
             if let Some(record) = self.record_for_first(&heirs) {
                 // A namespace that could only attach routes gains no further right.
@@ -360,7 +338,7 @@ impl Plan {
         let mut counts = BTreeMap::<_, usize>::new();
         let mut turns = Vec::new();
         for key in self.keys_to_write() {
-            let count = counts.entry(self.records.get(key).map(|it| &it.owner)).or_default();
+            let count = counts.entry(self.records.by_key.get(key).map(|it| &it.owner)).or_default();
             let deferral = deferred.contains(key.as_str()).then_some(Reverse(key.len()));
             turns.push((deferral, *count, self.stored.contains_key(key), key));
             *count += 1;
@@ -370,14 +348,17 @@ impl Plan {
         turns.into_iter().map(|(.., key)| Write {
             key: key.clone(),
             expected_revision: self.stored_revision(key),
-            value: self.records.get(key).map(|record| encode(record)),
+            value: self.records.by_key.get(key).map(|record| encode(record)),
         })
     }
 
     /// The records in force, as another process would read them from the store.
     #[cfg(test)]
     pub(crate) fn encoded(&self) -> impl Iterator<Item = (String, Stored)> {
-        self.records.iter().map(|(key, record)| (key.clone(), Stored::decode(1, &encode(record))))
+        self.records
+            .by_key
+            .iter()
+            .map(|(key, record)| (key.clone(), Stored::decode(1, &encode(record))))
     }
 }
 

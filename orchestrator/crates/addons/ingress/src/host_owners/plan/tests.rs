@@ -1,5 +1,8 @@
 //! Owners over time. Each namespace has one object, and is as old as its name is early.
 
+use api::hosts::SHARE;
+use reverse_proxy::Right;
+
 use super::*;
 use crate::host_owners::{Claimant, Sharing};
 
@@ -41,7 +44,10 @@ fn wait(plan: &mut Plan, seconds: u32) {
 
 /// The namespaces whose rules for exactly this host apply.
 fn allowed(plan: &Plan, host: &str) -> String {
-    ["a", "b", "c", "d"].into_iter().filter(|it| plan.access(host).allows(it, host)).collect()
+    ["a", "b", "c", "d"]
+        .into_iter()
+        .filter(|it| plan.records.access(host).allows(it, host))
+        .collect()
 }
 
 #[test]
@@ -60,7 +66,7 @@ fn a_host_stays_with_its_first_namespace_until_that_has_let_go_for_a_while() {
 
     put(&mut plan, "a", &[], None);
     wait(&mut plan, RELEASE_SECONDS);
-    assert!(plan.records.is_empty() && plan.owned_counts.is_empty() && !plan.is_releasing());
+    assert!(plan.records.by_key.is_empty() && plan.owned_counts.is_empty() && !plan.is_releasing());
 }
 
 #[test]
@@ -85,7 +91,7 @@ fn a_routed_wildcard_reserves_the_free_names_that_it_covers() {
     put(&mut plan, "c", &hosts, None);
     assert_eq!(allowed(&plan, "old.x.test"), "b");
     assert_eq!(hosts.map(|host| allowed(&plan, host)), ["c", "c", "a"]);
-    let why = plan.refusal(Right::Serve, "y.x.test", "c").expect("it is reserved");
+    let why = plan.records.refusal(Right::Serve, "y.x.test", "c").expect("it is reserved");
     assert!(why.contains("wildcard *.x.test of namespace a"), "{why}");
     assert!(why.contains("share-hosts-with=c"), "{why}");
 
@@ -118,12 +124,12 @@ fn sharing_from_before_the_records_goes_on_until_the_owner_writes_a_list() {
     claim(&mut plan, "Ingress", "d", &["x.test", ""], None);
     start(&mut plan);
     assert_eq!(allowed(&plan, "x.test"), "ab");
-    assert_eq!(["c", "d"].map(|it| plan.access("x.test").allows(it, "")), [true, false]);
+    assert_eq!(["c", "d"].map(|it| plan.records.access("x.test").allows(it, "")), [true, false]);
     assert_eq!(plan.writes().count(), 0);
 
     put(&mut plan, "a", &["x.test"], Some("d"));
     assert_eq!(allowed(&plan, "x.test"), "ad");
-    assert!(!plan.access("x.test").allows("c", ""));
+    assert!(!plan.records.access("x.test").allows("c", ""));
 }
 
 #[test]
@@ -166,7 +172,10 @@ fn a_namespace_at_its_limit_is_served_without_records() {
     let mut plan = running();
     plan.owned_counts.insert("a".to_owned(), NAMESPACE_HOSTS_MAX);
     put(&mut plan, "a", &["x.test"], None);
-    assert_eq!((plan.refusal(Right::Serve, "x.test", "a"), plan.writes().count()), (None, 0));
+    assert_eq!(
+        (plan.records.refusal(Right::Serve, "x.test", "a"), plan.writes().count()),
+        (None, 0)
+    );
 }
 
 #[test]
@@ -177,7 +186,7 @@ fn an_earlier_name_in_the_domain_is_kept_but_gives_no_right_to_another() {
         put(&mut plan, "a", &["*.x.test"], None);
         put(&mut plan, "b", &[name, "www.x.test"], None);
         assert_eq!(allowed(&plan, "www.x.test"), "a", "{name}");
-        assert_eq!(plan.refusal(Right::Certify, name, "b"), None);
+        assert_eq!(plan.records.refusal(Right::Certify, name, "b"), None);
     }
 }
 
@@ -214,7 +223,11 @@ fn an_upgrade_keeps_the_names_below_a_wildcard_wherever_its_writes_are_interrupt
             let writes = first.writes().take(written);
             let stored = writes.map(|it| (it.key, Stored::decode(1, &it.value.expect("a put"))));
             let second = start(stored.collect());
-            assert_eq!(hosts.map(|host| second.owner(host)), namespaces.map(Some), "{written}");
+            assert_eq!(
+                hosts.map(|host| second.records.owner(host)),
+                namespaces.map(Some),
+                "{written}"
+            );
         }
     }
 }
@@ -226,7 +239,7 @@ fn a_wildcard_that_was_shared_before_an_upgrade_gives_free_names_only_to_its_own
     put(&mut plan, "b", &["*.x.test", "old.x.test"], None);
     put(&mut plan, "b", &["*.x.test", "old.x.test", "new.x.test"], None);
     assert_eq!(["old.x.test", "new.x.test"].map(|host| allowed(&plan, host)), ["b", "a"]);
-    assert!(plan.access("new.x.test").allows("b", "*.x.test"));
+    assert!(plan.records.access("new.x.test").allows("b", "*.x.test"));
 }
 
 /// Stores and snapshots have this text, so later releases must go on reading it.
@@ -235,19 +248,22 @@ fn a_stored_record_keeps_its_format_and_its_meaning() {
     let golden = include_str!("record.json").trim_end();
     let mut plan = starting();
     plan.set_stored(".x.test".to_owned(), Some(Stored::decode(1, golden.as_bytes())));
-    assert_eq!(encode(&plan.records[".x.test"]), golden.as_bytes());
+    assert_eq!(encode(&plan.records.by_key[".x.test"]), golden.as_bytes());
 
     let holders = [Right::Certify, Right::Serve, Right::Attach].map(|right| {
         let all = ["a", "b", "c", "d", "e", "f"].into_iter();
-        String::from_iter(all.filter(|it| plan.refusal(right, "*.x.test", it).is_none()))
+        String::from_iter(all.filter(|it| plan.records.refusal(right, "*.x.test", it).is_none()))
     });
     assert_eq!(holders, ["abc", "abce", "abcde"]);
-    assert_eq!(["f", "g"].map(|it| plan.access("deep.y.x.test").allows(it, "")), [true, false]);
+    assert_eq!(
+        ["f", "g"].map(|it| plan.records.access("deep.y.x.test").allows(it, "")),
+        [true, false]
+    );
     for level in ["Named", "Routed"] {
         assert!(Stored::decode(1, golden.replace("Reserved", level).as_bytes()).record.is_some());
     }
 
     let with_unknown_field = golden.replace('}', r#","earlierReservations":[5]}"#);
     let decoded = Stored::decode(1, with_unknown_field.as_bytes());
-    assert_eq!(decoded.record.as_ref(), plan.records.get(".x.test"));
+    assert_eq!(decoded.record.as_ref(), plan.records.by_key.get(".x.test"));
 }

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::wildcards::wider_keys;
+use reverse_proxy::{Namespaces, Record, wider_keys};
+
 use super::{Plan, namespaces_of};
-use crate::host_owners::claim::{Claim, Namespaces, Usage};
-use crate::host_owners::record::Record;
+use crate::host_owners::claim::{Claim, Usage};
 
 /// What an object did for a host. The first has the best title, and age decides between equals.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

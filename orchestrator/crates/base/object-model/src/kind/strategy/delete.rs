@@ -39,6 +39,13 @@ pub trait DeleteStrategy {
     /// Marks the object as terminating beyond its `deletionTimestamp`, such as by a phase.
     fn mark_terminating(&self, _object: &mut Object) {}
 
+    /// Whether the removal of an object also ends the binding of a joined machine to its name. That
+    /// revokes the machine's certificate and frees its pod range.
+    #[doc(hidden)]
+    fn ends_node_binding(&self) -> bool {
+        false
+    }
+
     /// Whether objects expire by themselves, after the TTL of events.
     fn has_ttl(&self) -> bool {
         false

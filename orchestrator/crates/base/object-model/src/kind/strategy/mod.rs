@@ -15,6 +15,8 @@
 //!
 //! [`KindStrategy`] requires all seven. Their default methods do what most kinds need, and
 //! [`impl_defaults!`] implements the traits in which a kind overrides nothing.
+//!
+//! The traits are released, so a new method has a default and is `#[doc(hidden)]`.
 
 mod allocation;
 mod create;

@@ -24,9 +24,20 @@ pub trait UpdateStrategy {
         true
     }
 
+    /// Whether a node must not learn the object's content from the errors of its own patch.
+    #[doc(hidden)]
+    fn is_hidden_from_node(&self, _object: &Object, _node: &str) -> bool {
+        false
+    }
+
     /// Sets the server-owned fields, mostly by restoring those that the client omitted. Both objects
     /// have their defaults.
     fn prepare_for_update(&self, _before: &Object, _after: &mut Object) {}
+
+    /// Sets the fields of the status that follow from an updated spec. The object has its stored
+    /// status again, which would undo such a change by [`Self::prepare_for_update`].
+    #[doc(hidden)]
+    fn finish_update(&self, _object: &mut Object) {}
 
     /// Whether a change of the metadata alone counts as a change of the desired state.
     fn metadata_bumps_generation(&self, _before: &Object, _after: &Object) -> bool {

@@ -41,7 +41,7 @@ pub enum Command {
     /// The kubeconfig that `up` has written on each master follows. Its copies and all join tokens
     /// stop working; other users are not affected. If the leaked one may have been used to make
     /// further certificates or tokens, run `rotate-ca`.
-    #[command(visible_alias = "rotate")]
+    #[command(alias = "rotate")]
     RotateAdmin(Flags),
     /// Replace the key that signs service-account tokens: after a token has leaked
     ///

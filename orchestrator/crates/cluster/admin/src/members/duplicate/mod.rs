@@ -14,10 +14,12 @@
 mod only_master;
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::Method;
 use serde::{Deserialize, Serialize};
@@ -72,9 +74,24 @@ impl Known {
         })
     }
 
-    fn read(data_dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(data_dir.join(FILE)).ok()?).ok()
+    fn read(data_dir: &Path) -> anyhow::Result<Option<Self>> {
+        read_record(&data_dir.join(FILE), |text| Ok(serde_json::from_str(text)?))
     }
+}
+
+/// Reads a file that says where to look for the original. Without it a clone would go unnoticed.
+fn read_record<T>(path: &Path, parse: fn(&str) -> anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+    let record = match std::fs::read_to_string(path) {
+        Ok(text) => parse(&text),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => Err(error.into()),
+    };
+    record.map(Some).map_err(|error| {
+        anyhow!(
+            "cannot read {} ({error}); remove it if no copy of this master runs",
+            path.display()
+        )
+    })
 }
 
 impl LocalMember {
@@ -85,7 +102,7 @@ impl LocalMember {
         if !self.is_embedded || MemberFile::read(&self.data_dir)?.state == MemberState::Alone {
             return Ok(());
         }
-        let Some(known) = Known::read(&self.data_dir) else { return Ok(()) };
+        let Some(known) = Known::read(&self.data_dir)? else { return Ok(()) };
 
         // A store that waited for DHCP would reach the other members before this check does.
         if self.peer_port.url().is_none() {
@@ -109,7 +126,8 @@ impl LocalMember {
             }
         }
 
-        let mut saved = Known::read(&self.data_dir);
+        // The start has checked the file. Later damage is overwritten.
+        let mut saved = Known::read(&self.data_dir).unwrap_or_default();
         loop {
             if let Ok(roster) = read_roster(store, false).await
                 && let Some(known) = Known::of(&roster)
@@ -261,5 +279,19 @@ async fn get(data_dir: &Path, server: SocketAddr, path: &str) -> Option<Value> {
 fn is_local(address: SocketAddr) -> bool {
     let ip = address.ip();
     // With `ip_nonlocal_bind`, as keepalived sets it, any address can be bound.
-    ip.is_loopback() || host::addresses::own_addresses().any(|own| own.ip == ip)
+    ip.is_loopback() || host::addresses::is_own(ip)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_record_does_not_turn_off_the_search_for_the_original() {
+        let dir = tempfile::tempdir().expect("a directory");
+        assert_eq!(Known::read(dir.path()).expect("is missing"), None);
+        std::fs::write(dir.path().join(FILE), "").expect("is written");
+        let refusal = Known::read(dir.path()).expect_err("it is damaged");
+        assert!(refusal.to_string().contains(FILE), "{refusal}");
+    }
 }

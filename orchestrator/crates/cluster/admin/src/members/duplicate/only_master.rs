@@ -16,7 +16,7 @@ use join::{Role, Settings};
 use registry::{Registry, key};
 use store_client::{Range, Store};
 
-use super::{get, is_local, serves};
+use super::{get, is_local, read_record, serves};
 use crate::members::read_roster;
 
 const FILE: &str = "former-api-address";
@@ -30,7 +30,7 @@ pub(super) async fn find(store: &Store, data_dir: &Path) -> anyhow::Result<Optio
     let mut candidates = Vec::new();
     if !store.range(&nodes).await?.entries.is_empty() {
         candidates = published(store).await?;
-        candidates.extend(former(data_dir));
+        candidates.extend(former(data_dir)?);
     }
 
     let Some(server) = candidates.into_iter().find(|server| !is_local(*server)) else {
@@ -46,7 +46,8 @@ pub(super) async fn find(store: &Store, data_dir: &Path) -> anyhow::Result<Optio
 
 /// Returns the original's API server when it answers, or `None` once there is none to wait for.
 pub(super) async fn watch(store: &Store, data_dir: &Path) -> Option<SocketAddr> {
-    let server = former(data_dir)?;
+    // `find` has checked the file.
+    let server = former(data_dir).ok()??;
     let started = loop {
         match read_roster(store, false).await {
             Ok(roster) => break roster.revision,
@@ -73,8 +74,8 @@ pub(super) async fn watch(store: &Store, data_dir: &Path) -> Option<SocketAddr> 
     }
 }
 
-fn former(data_dir: &Path) -> Option<SocketAddr> {
-    std::fs::read_to_string(data_dir.join(FILE)).ok()?.parse().ok()
+fn former(data_dir: &Path) -> anyhow::Result<Option<SocketAddr>> {
+    read_record(&data_dir.join(FILE), |text| Ok(text.parse()?))
 }
 
 /// The addresses of the API servers that the cluster has published.

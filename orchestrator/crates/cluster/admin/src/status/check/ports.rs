@@ -16,7 +16,7 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     }
 
     findings.extend(required("--kubelet-port", config.flags.node.kubelet_address()));
-    if !config.flags.exposure.no_ingress {
+    if !config.flags.is_disabled(join::Addon::Ingress) {
         let ports = config.flags.exposure.ingress;
         findings.extend(for_ingress("--ingress-http-port", ports.ingress_http_port.get()));
         findings.extend(for_ingress("--ingress-https-port", ports.ingress_https_port.get()));

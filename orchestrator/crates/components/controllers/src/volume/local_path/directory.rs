@@ -50,7 +50,11 @@ impl LocalPathProvisioner {
         }
         let waits = |claim: &Arc<PersistentVolumeClaim>| {
             let is_here = claim.selected_node() == Some(&directory.node);
-            let is_ours = matches!(Source::of(claim), Source::Empty | Source::Trash(_));
+            let is_ours = match Source::of(claim) {
+                Source::Empty => self.is_enabled,
+                Source::Trash(_) => true,
+                Source::Copy | Source::Unknown => false,
+            };
             is_here && is_ours && volume.is_none() && claim.spec.volume_name.is_empty()
         };
         if let Some(claim) = claim.filter(waits)

@@ -10,12 +10,13 @@ mod plan;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use api::kinds::storage::SELECTED_NODE;
 use api::kinds::{NODE, STORAGE_CLASS};
 use api::quantity::Format;
 use api::{Key, Object};
+use controller_runtime::api::uid_precondition;
 use controller_runtime::local_path::trash::{self, DeletedClaim};
 use controller_runtime::local_path::{
     CLASS, ENFORCE_SIZE, Order, PROVISIONER, ROOT_ANNOTATION, SIZED_CLASS, enforced_size, place,
@@ -100,18 +101,23 @@ pub(crate) struct LocalPathProvisioner {
     nodes: Cache<Node>,
     /// How long files wait in the trash, which is as long as history lasts. Zero means no trash.
     retention: Duration,
+    /// False leaves new claims to the real local-path-provisioner, which has the same name.
+    is_enabled: bool,
     work: WorkQueue<Item>,
 }
 
 impl LocalPathProvisioner {
-    pub(crate) fn new(context: &Context, retention: Duration) -> (Self, WorkQueue<Item>) {
+    pub(crate) fn new(context: &Context, config: &crate::Config) -> (Self, WorkQueue<Item>) {
+        let retention = config.history_retention;
+        let is_enabled = config.provisions_volumes;
         let work = WorkQueue::default();
         let caches = &context.caches;
         let claims = caches.get();
         let volumes = caches.get();
         let classes = caches.get();
         let nodes = caches.get();
-        let this = Self { claims, volumes, classes, nodes, retention, work: work.clone() };
+        let this =
+            Self { claims, volumes, classes, nodes, retention, is_enabled, work: work.clone() };
         let queue = work.clone();
         this.claims.subscribe(move |change| {
             change.sides().flat_map(|claim| Item::of_claim(claim)).for_each(|item| queue.add(item));
@@ -163,7 +169,10 @@ impl Controller<Api> for LocalPathProvisioner {
 
     async fn reconcile(&self, item: &Item, api: &Api) -> Result<Next, Error> {
         match item {
-            Item::Class(name) => self.create_class(name, api).await?,
+            Item::Class(name) if self.is_enabled => self.create_class(name, api).await?,
+            // Its volumes need it in order to grow, and to return from the trash.
+            Item::Class(name) if self.has_volumes(name) => {}
+            Item::Class(name) => delete_class(name, api).await?,
             Item::Retention(node) if self.nodes.get(node).is_some() => {
                 let write = |node: &mut Object| {
                     trash::set_retention(node, Duration::from_secs(self.retention.as_secs()));
@@ -185,6 +194,13 @@ impl LocalPathProvisioner {
         let class = self.classes.get(&Key::cluster(claim.class()?))?;
         let is_live = !claim.meta.is_deleting() && claim.meta.malformed.is_none();
         (is_live && class.provisioner == PROVISIONER).then_some(class)
+    }
+
+    fn has_volumes(&self, class: &str) -> bool {
+        let is_ours =
+            |volume: &Arc<PersistentVolume>| volume.class() == class && place(volume).is_some();
+        let has_trash = |node: &Arc<Node>| DeletedClaim::uids(&node.meta).next().is_some();
+        self.volumes.list().iter().any(is_ours) || self.nodes.list().iter().any(has_trash)
     }
 
     /// [`CLASS`] is the default one, unless another is.
@@ -214,6 +230,7 @@ impl LocalPathProvisioner {
         let Some(class) = self.class_of(&claim) else { return Ok(Next::Await) };
         if claim.spec.volume_name.is_empty() {
             match (Source::of(&claim), unsupported(&claim, &class)) {
+                (Source::Empty | Source::Unknown, _) if !self.is_enabled => {}
                 (Source::Copy, _) | (Source::Empty, None) => {}
                 (_, Some(why)) => report_failure(&claim, why, api),
                 (Source::Unknown, _) => {
@@ -269,6 +286,18 @@ impl LocalPathProvisioner {
         }
         Ok(Next::After(RECHECK))
     }
+}
+
+/// Deletes a class that this provisioner has created. The real one has a class of the same name.
+async fn delete_class(name: &str, api: &Api) -> Result<(), Error> {
+    let key = Key::cluster(name);
+    let Some(class) = api.get(&STORAGE_CLASS, &key).await? else { return Ok(()) };
+    let sets_provisioner = |entry: &&Value| entry["fieldsV1"].get("f:provisioner").is_some();
+    let mut authors = class.items("/metadata/managedFields").iter().filter(sets_provisioner);
+    if authors.all(|entry| entry["manager"] == LocalPathProvisioner::NAME) {
+        api.delete(&STORAGE_CLASS, &key, &uid_precondition(class.uid())).await?;
+    }
+    Ok(())
 }
 
 /// What a new volume is filled from.

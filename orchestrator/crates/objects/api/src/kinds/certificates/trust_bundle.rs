@@ -75,22 +75,24 @@ impl_defaults!(TrustBundles: CreateStrategy, DeleteStrategy, Allocation);
 
 fn check_anchors(text: &str) -> Result<(), String> {
     let blocks = x509::blocks(text.as_bytes())?;
+    if blocks.is_empty() {
+        return Err("at least one trust anchor must be provided".into());
+    }
+
     let mut seen = BTreeMap::new();
-    blocks.first().ok_or("at least one trust anchor must be provided")?;
     for (nth, block) in blocks.iter().enumerate() {
-        return Err(
-            match (x509::certificate(&block.contents), seen.insert(&block.contents, nth)) {
-                _ if block.label != CERTIFICATE => {
-                    format!("entry {nth} has bad block type: {}", block.label)
-                }
-                (None, _) => format!("entry {nth} does not parse as X.509"),
-                (Some(one), _) if !one.is_ca() => {
-                    format!("entry {nth} does not have the CA bit set")
-                }
-                (_, Some(first)) => format!("duplicate trust anchor (indices [{first} {nth}])"),
-                _ => continue,
-            },
-        );
+        if block.label != CERTIFICATE {
+            return Err(format!("entry {nth} has bad block type: {}", block.label));
+        }
+        let Some(certificate) = x509::certificate(&block.contents) else {
+            return Err(format!("entry {nth} does not parse as X.509"));
+        };
+        if !certificate.is_ca() {
+            return Err(format!("entry {nth} does not have the CA bit set"));
+        }
+        if let Some(first) = seen.insert(&block.contents, nth) {
+            return Err(format!("duplicate trust anchor (indices [{first} {nth}])"));
+        }
     }
     Ok(())
 }

@@ -82,6 +82,10 @@ impl UpdateStrategy for Definitions {
     fn allow_unconditional_update(&self) -> bool {
         false
     }
+
+    fn finish_update(&self, definition: &mut Object) {
+        record_storage_version(definition);
+    }
 }
 
 impl DeleteStrategy for Definitions {
@@ -122,6 +126,15 @@ impl TableConvertor for Definitions {
 }
 
 impl_defaults!(Definitions: Allocation);
+
+/// Adds a definition's storage version to `status.storedVersions`.
+pub fn record_storage_version(definition: &mut Object) {
+    let versions = definition.items("/spec/versions");
+    let storage = versions.iter().find(|version| version["storage"] == true);
+    if let Some(name) = storage.map(|version| version["name"].clone()) {
+        definition.add_item("/status/storedVersions", &name);
+    }
+}
 
 /// Whether objects of the kind are served.
 pub fn is_established(definition: &Object) -> bool {

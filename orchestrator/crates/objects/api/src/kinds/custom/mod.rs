@@ -20,7 +20,7 @@ use serde_json::{Map, Value};
 
 pub use self::ca_bundle::awaits_ca_bundle;
 pub(super) use self::definition::Definitions;
-pub use self::definition::{FINALIZER, approval_condition, is_established};
+pub use self::definition::{FINALIZER, approval_condition, is_established, record_storage_version};
 use self::rules::Rules;
 use self::structure::Structure;
 pub use self::structure::restore_nulls;

@@ -489,7 +489,11 @@ mod tests {
 
     #[test]
     fn defaults_that_multiply_are_not_set_and_are_reported() {
-        let tenfold = |items, _| json!({"properties": {"a": {"default": vec![json!({}); 10], "items": items}}});
+        let tenfold = |items, _| {
+            json!({
+                "properties": {"a": {"default": vec![json!({}); 10], "items": items}},
+            })
+        };
         for (levels, fits) in [(3, true), (12, false)] {
             let structure = Structure::new((0..levels).fold(json!({}), tenfold));
             let (mut object, mut causes) = (Map::new(), Causes::default());

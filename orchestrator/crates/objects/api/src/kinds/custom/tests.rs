@@ -6,6 +6,7 @@ use crate::kinds::CUSTOM_RESOURCE_DEFINITION;
 use crate::lifecycle::Subresource;
 use crate::status::Cause;
 use crate::validate::{self, Limits};
+use crate::warnings::Warnings;
 use crate::{Kind, Object, schema};
 
 const ROOT: &str = "/spec/versions/0/schema/openAPIV3Schema";
@@ -47,7 +48,14 @@ fn create(schema: &Value, spec: &Value) -> String {
 fn update(schema: &Value, field: &str, old: &Value, new: &Value) -> String {
     let subresource = if field == "status" { Subresource::Status } else { Subresource::Main };
     let [old, new] = [old, new].map(|value| object(field, value));
-    lines(&validate::update(&kind(schema), subresource, &old, &new, Limits::default()))
+    lines(&validate::update(
+        &kind(schema),
+        subresource,
+        &old,
+        &new,
+        Limits::default(),
+        &Warnings::default(),
+    ))
 }
 
 fn define(definition: Value) -> String {
@@ -154,9 +162,9 @@ fn a_rule_on_an_unchanged_value_warns_if_false_and_refuses_if_it_fails() {
         ("lists.range(600000) != []", false, "cost limit exceeded"),
     ] {
         let kind = kind(&json!({"type": "integer", "x-kubernetes-validations": [{"rule": rule}]}));
-        let warnings = crate::warnings::Warnings::default();
+        let warnings = Warnings::default();
         let (main, limits) = (Subresource::Main, Limits::default());
-        let errors = validate::update_and_warn(&kind, main, &stored, &stored, limits, &warnings);
+        let errors = validate::update(&kind, main, &stored, &stored, limits, &warnings);
         let (errors, warnings) = (lines(&errors), warnings.take().concat());
         let (said, other) = if refuses { (errors, warnings) } else { (warnings, errors) };
         assert!(said.contains(why) && other.is_empty(), "{rule}: {said}; {other}");
@@ -234,7 +242,14 @@ fn a_stored_definition_keeps_a_rule_that_a_new_one_may_not_have() {
     let new = Object::from_value(definition(&schema)).expect("an object");
     let kind = &*CUSTOM_RESOURCE_DEFINITION;
     assert_eq!(
-        lines(&validate::update(kind, Subresource::Main, &old, &new, Limits::default())),
+        lines(&validate::update(
+            kind,
+            Subresource::Main,
+            &old,
+            &new,
+            Limits::default(),
+            &Warnings::default()
+        )),
         ""
     );
 }

@@ -112,7 +112,14 @@ mod tests {
             "metric": {"name": "r"}, "target": {"type": "AverageValue", "averageValue": "30"},
         }});
         let target = json!({"kind": "Deployment", "name": "web"});
-        let spec = |metrics: Value| json!({"scaleTargetRef": target, "minReplicas": 1, "maxReplicas": 4, "metrics": metrics});
+        let spec = |metrics: Value| {
+            json!({
+                "scaleTargetRef": target,
+                "minReplicas": 1,
+                "maxReplicas": 4,
+                "metrics": metrics,
+            })
+        };
         let measured = json!([{"type": "Resource", "resource": {
             "name": "cpu", "current": {"averageUtilization": 40, "averageValue": "4m"},
         }}]);

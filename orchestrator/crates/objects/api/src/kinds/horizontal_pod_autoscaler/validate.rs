@@ -382,7 +382,11 @@ mod tests {
 
     #[test]
     fn rules_of_scaling_are_bounded() {
-        let policy = |kind: &str, value: i64, period: i64| json!({"type": kind, "value": value, "periodSeconds": period});
+        let policy = |kind: &str, value: i64, period: i64| {
+            json!({
+                "type": kind, "value": value, "periodSeconds": period,
+            })
+        };
         let wrong = |rules: Value| {
             let all = errors(json!({"behavior": {"scaleUp": rules}}));
             all.iter().map(|error| error.replace("spec.behavior.scaleUp.", "")).collect::<Vec<_>>()

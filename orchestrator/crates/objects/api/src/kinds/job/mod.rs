@@ -92,9 +92,10 @@ impl DeleteStrategy for Jobs {
 
     fn warning_on_delete(&self, options: &DeleteOptions) -> Option<&'static str> {
         options.propagation.is_none().then_some(
-"child pods are preserved by default when jobs are deleted; set \
-             propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress \
-             this warning")
+            "child pods are preserved by default when jobs are deleted; set \
+             propagationPolicy=Background to remove them or set propagationPolicy=Orphan to \
+             suppress this warning",
+        )
     }
 }
 

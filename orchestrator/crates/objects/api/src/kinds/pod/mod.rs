@@ -107,6 +107,10 @@ impl CreateStrategy for Pods {
 }
 
 impl UpdateStrategy for Pods {
+    fn is_hidden_from_node(&self, pod: &Object, node: &str) -> bool {
+        self.node_name(pod) != Some(node)
+    }
+
     fn prepare_for_update(&self, before: &Object, after: &mut Object) {
         if after.get("/spec/resources").is_none() {
             after.copy(before, "/spec/resources");

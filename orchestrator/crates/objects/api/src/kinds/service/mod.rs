@@ -7,14 +7,16 @@ mod families;
 mod validate;
 mod warnings;
 
+use std::net::IpAddr;
+
 use serde_json::{Value, json};
 
 pub use self::claims::{
     address_out_of_range, address_taken, cluster_ips, family_to_allocate, set_cluster_ip,
 };
 pub use self::families::{assign_families, ip_families};
-pub(crate) use self::validate::check_in_range;
 use crate::claim::{AllocationRequest, Claim};
+use crate::ip::{IpFamily, PerFamily};
 use crate::object::Object;
 use crate::status::Cause;
 use crate::table::Layout;
@@ -93,6 +95,19 @@ impl Validation for Services {
 }
 
 impl Allocation for Services {
+    fn assign_families(
+        &self,
+        before: Option<&Object>,
+        after: &mut Object,
+        cluster: PerFamily<IpFamily>,
+    ) -> Causes {
+        assign_families(before, after, cluster)
+    }
+
+    fn cluster_ips(&self, service: &Object) -> Vec<IpAddr> {
+        cluster_ips(service).collect()
+    }
+
     fn allocated(&self, service: &Object) -> Vec<Claim> {
         claims::allocated(service)
     }

@@ -4,14 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::claims::{
-    address_out_of_range, cluster_ips, is_external, is_load_balancer, needs_health_check_port,
-};
-use super::families::{assign_families, ip_families, is_malformed};
-use crate::ip::IpRanges;
+use super::claims::{is_external, is_load_balancer, needs_health_check_port};
+use super::families::{ip_families, is_malformed};
 use crate::kinds::{endpoints, pod};
 use crate::object::Object;
-use crate::status::Cause;
 use crate::validate::error::{Causes, PROTOCOLS, Path, items, list, strings, text};
 use crate::validate::{Limits, ip, meta, names};
 
@@ -196,24 +192,6 @@ pub(super) fn addresses(spec: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// Rejects the families and new addresses that a cluster with just these ranges cannot allocate.
-pub(crate) fn check_in_range(
-    before: Option<&Object>,
-    service: &Object,
-    ranges: IpRanges,
-) -> Vec<Cause> {
-    let causes = assign_families(before, &mut service.clone(), ranges.families());
-    if causes.count() > 0 {
-        return causes.into_vec();
-    }
-
-    let held = Vec::from_iter(before.into_iter().flat_map(cluster_ips));
-    cluster_ips(service)
-        .filter(|address| !held.contains(address) && !ranges.contains(*address))
-        .map(|address| address_out_of_range(service, address))
-        .collect()
-}
-
 fn ports(spec: &Value, kind: &str, path: &Path, limits: Limits, causes: &mut Causes) {
     let count = spec.get("ports").and_then(Value::as_array).map_or(0, Vec::len);
     let mut names_seen = BTreeSet::new();
@@ -359,10 +337,9 @@ mod tests {
         let mut causes = Causes::default();
         let object = Object::from_value(json!({"spec": spec})).expect("an object");
         check(&object, limits(), &mut causes);
-        let of_range = check_in_range(None, &object, limits().service_cidr.into());
-        of_range
-            .into_iter()
-            .chain(causes.into_vec())
+        causes
+            .into_vec()
+            .iter()
             .map(|cause| format!("{}: {}", cause.field, cause.message))
             .collect()
     }
@@ -384,16 +361,11 @@ mod tests {
     }
 
     #[test]
-    fn addresses_and_node_ports_are_in_range() {
-        let outside = json!({
-            "type": "ClusterIP", "clusterIP": "1.2.3.4", "ports": [{"port": 80, "nodePort": 30000}],
-        });
+    fn node_ports_are_in_range_and_need_their_type() {
+        let unwanted = json!({"type": "ClusterIP", "ports": [{"port": 80, "nodePort": 30000}]});
         assert_eq!(
-            errors(outside),
-            [
-                "spec.clusterIPs: Invalid value: [\"1.2.3.4\"]: failed to allocate IP 1.2.3.4: the provided network does not match the current range",
-                "spec.ports[0].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'",
-            ]
+            errors(unwanted),
+            ["spec.ports[0].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'"]
         );
         let low = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 80}]});
         assert_eq!(errors(low).len(), 1);

@@ -4,7 +4,7 @@ use object_model::Object;
 
 use super::{BLOCKERS_MAX, Related, title};
 use crate::why::remedy::edit;
-use crate::why::unscheduled::{claim_names, unbound};
+use crate::why::unscheduled::{claim_event, claim_names, unbound};
 use crate::why::{Explanation, Finding, Level};
 use crate::{field, list};
 
@@ -26,7 +26,7 @@ pub(super) fn explain(claim: &Object, related: &Related) -> Explanation {
             ("has lost its volume".to_owned(), Some(Finding::new(cause, remedy)))
         }
         _ => {
-            let mut finding = unbound(claim, related.events.last()).unwrap_or_else(|| {
+            let mut finding = unbound(claim, claim_event(&related.events)).unwrap_or_else(|| {
                 blockers.extend(users.iter().take(BLOCKERS_MAX).map(|pod| (*pod).clone()));
                 let remedy = match users.is_empty() {
                     true => "Create a pod that uses it.",

@@ -151,6 +151,7 @@ pub fn explain(
         Subject::Replicas => workload::replicas(object, related, now),
         Subject::Job => workload::job(object, related, now),
         Subject::CronJob => workload::cron_job(object, related, now),
+        Subject::Service if object.is_deleting() => return service::being_deleted(object, related),
         Subject::Service => service::explain(object, related, now),
         Subject::Gateway => gateway::explain(object, related),
         Subject::Route => route::explain(object, related),

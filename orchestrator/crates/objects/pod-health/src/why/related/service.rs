@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{Related, examples, isolation, ports, title};
 use crate::why::calls::Call;
 use crate::why::remedy::{edit, is_similar, only, replace, target, workload_of, workload_or_pod};
-use crate::why::{Explanation, Finding, Level, Step};
+use crate::why::{Explanation, Finding, Level, Step, bound};
 use crate::{field, has_ended, is_ready, list, text};
 
 pub(super) fn explain(service: &Object, related: &Related, now: Timestamp) -> Explanation {
@@ -23,6 +23,17 @@ pub(super) fn explain(service: &Object, related: &Related, now: Timestamp) -> Ex
     explanation.extend(not_exposed(service, related).map(|finding| finding.at(Step::Service)));
     explanation.waits |= explanation.level() >= Level::Doubt;
     explanation
+}
+
+/// Only what holds up the deletion: advice on endpoints or an address would be beside the point.
+pub(super) fn being_deleted(service: &Object, related: &Related) -> Explanation {
+    let mut finding = bound::finalizers(service);
+    if service.has_finalizer("service.kubernetes.io/load-balancer-cleanup") {
+        let detail = "The load balancer controller that gave it an address must release that, and \
+                      may have been turned off or uninstalled.";
+        finding = finding.with([detail]).with(related.warning(&["SyncLoadBalancerFailed"]));
+    }
+    Explanation::new(&format!("{} is being deleted", title(service)), vec![finding], true)
 }
 
 /// Whether a Service selects a pod, or the pods of a workload.
@@ -113,6 +124,10 @@ fn with_selector(
     let Some(&first) = selected.first() else {
         let owners = related.workloads.iter().chain(pods).filter(|it| selects(service, it));
         let blockers = Vec::from_iter(owners.take(1).cloned());
+        if blockers.is_empty() && selects_built_in_dns(service) {
+            let headline = format!("{} leads to the built-in DNS server", title(service));
+            return Explanation::new(&headline, Vec::new(), false);
+        }
         let finding = selects_nothing(service, &live, blockers.first()).at(Step::Endpoints);
         let headline = format!("{} has no endpoints", title(service));
         return Explanation { blockers, ..Explanation::new(&headline, vec![finding], true) };
@@ -134,6 +149,14 @@ fn with_selector(
     ports::examine(service, &selected, related, &mut explanation);
     explanation.blockers = examples(selected.into_iter(), now);
     explanation
+}
+
+/// The built-in DNS server stands in for the pods of CoreDNS. A `kube-dns` with a selector is meant
+/// for real ones.
+fn selects_built_in_dns(service: &Object) -> bool {
+    service.namespace() == Some(cluster_dns::NAMESPACE)
+        && service.name() != cluster_dns::NAME
+        && service.get("/spec/selector") == Some(&json!({cluster_dns::LABEL: cluster_dns::NAME}))
 }
 
 /// `owner` is a workload whose pods would match, or a matching pod that has ended.

@@ -115,6 +115,17 @@ fn a_service_is_compared_with_its_pods() {
 }
 
 #[test]
+fn a_service_that_is_stuck_in_deletion_names_only_that() {
+    let fields = "metadata: {deletionTimestamp: '1969-12-31T23:00:00Z', \
+        finalizers: [service.kubernetes.io/load-balancer-cleanup]}, \
+        spec: {type: LoadBalancer, selector: {app: gone}}";
+    let part = "Service ns/x is being deleted";
+    let explanation = says(Subject::Service, "Service", fields, &with_pods(&[]), part);
+    assert!(explanation.text.contains("load balancer controller"), "{}", explanation.text);
+    assert_eq!(explanation.findings.len(), 1, "{}", explanation.text);
+}
+
+#[test]
 fn an_ingress_is_compared_with_its_class_and_services() {
     let related = Related {
         services: Some(vec![object("Service", "web", "spec: {ports: [{name: h, port: 80}]}")]),
@@ -148,6 +159,24 @@ fn a_claim_names_what_it_waits_for() {
     claim("spec: {volumeName: v}, status: {phase: Lost}", &related, "volume v is gone");
     related.events.push(json!({"reason": "WaitForFirstConsumer"}));
     assert_eq!(names(&claim("spec: {}", &related, "only for a pod")), ["a"]);
+}
+
+#[test]
+fn a_refusal_by_the_driver_is_not_hidden_by_the_next_attempt() {
+    for (error, next, part) in [
+        ("ResourceExhausted desc = full", "WaitForPodScheduled", "no room for the 10Gi"),
+        ("Internal desc = No space left on device", "Provisioning", "no room for the 10Gi"),
+        ("InvalidArgument desc = bad pool", "ExternalProvisioning", "has refused the claim"),
+        ("ResourceExhausted desc = full", "WaitForFirstConsumer", "only for a pod"),
+    ] {
+        let message = format!("rpc error: code = {error}");
+        let refusal = json!({"reason": "ProvisioningFailed", "message": message});
+        let related =
+            Related { events: vec![refusal, json!({"reason": next})], ..Related::default() };
+        let fields = "spec: {storageClassName: lvm, resources: {requests: {storage: 10Gi}}}";
+        let explanation = says(Subject::Claim, "PersistentVolumeClaim", fields, &related, part);
+        assert!(!explanation.text.contains("exists"), "{}", explanation.text);
+    }
 }
 
 #[test]

@@ -13,11 +13,11 @@ use api::validate::error::{list, text};
 use api::{Kind, bytes};
 use controller_runtime::Cache;
 use registry::builtin_crds::GATEWAY_API;
+use reverse_proxy::model::{Filter, ListenerProtocol};
 
 use super::*;
 use crate::gateway::CONTROLLER;
 use crate::gateway::objects::GROUP;
-use crate::model::{Filter, ListenerProtocol};
 
 const HOST: &str = "192.0.2.1";
 const CLUSTER_IP: &str = "10.96.0.7";

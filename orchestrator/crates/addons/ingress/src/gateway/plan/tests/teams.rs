@@ -1,10 +1,12 @@
 //! Host names between teams, through the real owners, this plan and the proxy's routing.
 
+use api::hosts::SHARE;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use reverse_proxy::Right;
 
 use super::*;
-use crate::host_owners::{Owners, RELEASE_SECONDS, Right, SHARE, Source};
+use crate::host_owners::{Owners, RELEASE_SECONDS, Source};
 use crate::simulation::Simulation;
 
 const SEEDS: u64 = 40;
@@ -144,7 +146,11 @@ impl Master {
                 self.world.plan.note(&Input::HostOwner(key));
             }
             self.world.compile_gateways();
-            while self.world.plan.compile_routes(9, &mut |at, route| router.set_route(at, route)) {}
+            while self
+                .world
+                .plan
+                .compile_routes(9, &mut |at, route| router.proxy.set_route(at, route))
+            {}
             if !router.owners().settle() {
                 break;
             }

@@ -1,0 +1,1 @@
+"""What the add-ons share: the builder of images, the machines and a user's shell."""
