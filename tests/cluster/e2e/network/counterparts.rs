@@ -16,6 +16,7 @@ fn built_in_parts_give_way_and_leave_nothing_behind() {
     an_installed_ingress_controller_waits(cluster);
     shows(cluster, "get storageclasses", "local-path-sized");
     shows(cluster, "api-versions", "metrics.k8s.io");
+    shows(cluster, "get gatewayclasses", "orchestrator");
 
     restart(cluster, "--disable=servicelb,traefik,local-storage,metrics-server");
     shows(cluster, "get services -A -o jsonpath=<{.items[*].metadata.finalizers}>", "<>");
@@ -24,6 +25,11 @@ fn built_in_parts_give_way_and_leave_nothing_behind() {
     has_address(cluster, "service/vip", "192.0.2.201");
     until("the classes go", || cluster.items("storageclasses").len(), |count| *count == 0);
     until("the class goes", || cluster.items("ingressclasses").len(), |count| *count == 1);
+    until(
+        "the Gateways' class goes",
+        || cluster.items("gatewayclasses").len(),
+        |count| *count == 0,
+    );
     assert!(!cluster.kubectl("api-versions").contains("metrics.k8s.io"));
     assert!(!status(cluster).contains("--disable"));
 

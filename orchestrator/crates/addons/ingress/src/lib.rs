@@ -191,10 +191,10 @@ async fn serve(
 /// the other proxies, if there are any.
 #[tasks::boxed]
 pub async fn withdraw(context: &Context, config: &Config) -> Result<(), controller_runtime::Error> {
+    let is_last = withdraw_ingresses(context, config).await?;
     if let Some(config) = gateway::Config::of(config, context.registry.service_cidr()) {
-        gateway::withdraw(context, &config).await?;
+        gateway::withdraw(context, &config, is_last).await?;
     }
-    withdraw_ingresses(context, config).await?;
 
     // While the cluster has an issuer, other masters keep the statuses of certificates.
     if config.is_master && config.acme.is_none() {
@@ -203,18 +203,20 @@ pub async fn withdraw(context: &Context, config: &Config) -> Result<(), controll
     Ok(())
 }
 
+/// Returns whether no other master runs the controller.
 async fn withdraw_ingresses(
     context: &Context,
     config: &Config,
-) -> Result<(), controller_runtime::Error> {
+) -> Result<bool, controller_runtime::Error> {
     let announcer = Announcer::new(context.api(Publisher::NAME), config);
     let objects = Classified::new(context);
     context.caches.synced().await;
     announcer.announce(&announcer.server).await?;
     if announcer.has_others() {
-        return Ok(());
+        return Ok(false);
     }
-    publish::withdraw(&objects, config.advertise.primary(), &context.api(Publisher::NAME)).await
+    publish::withdraw(&objects, config.advertise.primary(), &context.api(Publisher::NAME)).await?;
+    Ok(true)
 }
 
 /// Keeps the routing table and the listeners in sync with the objects.

@@ -136,7 +136,7 @@ fn serve(
             Ok(Outcome::Restart(reason)) => {
                 logging::info!("restarting: {reason}");
                 progress = Progress::new();
-                progress.print(&format!("Restarting, as {reason}; pods keep running."));
+                progress.print(&format!("Restarting the components, as {reason}."));
                 // With the runtime goes every task of the last run, and every socket that it held.
                 std::mem::replace(&mut threads, runtime()?).shutdown_timeout(THREADS_TIMEOUT);
             }

@@ -152,6 +152,7 @@ impl Settings {
 pub fn describe(flag: &str, value: Option<&Value>) -> String {
     let flag = if flag == NO_NETWORK { "disable network" } else { flag };
     match value {
+        None if flag == DISABLE => "no part disabled".to_owned(),
         None => format!("no --{flag}"),
         Some(Value::String(text)) => format!("--{flag} {text}"),
         Some(Value::Object(_)) => format!("--{flag} flags"),

@@ -106,17 +106,23 @@ pub(crate) async fn run(
     tokio::join!(Box::pin(publishing), Box::pin(announcing), serving).0
 }
 
-/// Takes a master that no longer runs the controller out of the Services of Gateways.
+/// Takes a master that no longer runs the controller out of the Services of Gateways. The last
+/// such master also deletes the default class, unless a Gateway still has a Service.
 #[tasks::boxed]
 pub(crate) async fn withdraw(
     context: &Context,
     config: &Config,
+    is_last: bool,
 ) -> Result<(), controller_runtime::Error> {
     let slices = Slices::new(context, config);
     let api = context.api(Slices::NAME);
     context.caches.synced().await;
-    for service in slices.keys() {
-        slices.reconcile(&service, &api).await?;
+    let services = slices.keys();
+    for service in &services {
+        slices.reconcile(service, &api).await?;
+    }
+    if is_last && services.is_empty() {
+        publish::delete_class(&context.api(Publisher::NAME)).await?;
     }
     Ok(())
 }

@@ -293,6 +293,18 @@ fn served(id: &Id, api: &Api) -> Option<Kind> {
     id.kind.served(&api.context().registry.catalog().now())
 }
 
+/// Deletes the default class, unless a user has given it to another controller.
+pub(super) async fn delete_class(api: &Api) -> Result<(), Error> {
+    let id = Id::new(ObjectKind::Class, Key::cluster(CLASS));
+    let Some(kind) = served(&id, api) else { return Ok(()) };
+    match api.get(&kind, &id.key).await? {
+        Some(class) if class.text("/spec/controllerName") == Some(CONTROLLER) => {
+            api.delete(&kind, &id.key, &uid_precondition(class.uid())).await
+        }
+        _ => Ok(()),
+    }
+}
+
 impl Controller<Api> for Publisher<'_> {
     type Key = Item;
     const NAME: &'static str = "gateway-controller";
