@@ -104,6 +104,18 @@ class Build:
         self.go_command("build", "-modfile=patched.mod", *GO_FLAGS, "-o", str(program), package)
         return program
 
+    def standalone_program(self, module: str, package: str) -> Path:
+        """Builds a package of MODULE@VERSION with the libraries of that release.
+
+        That compiles client-go once more, so it is for programs that do not fit `go/go.mod`.
+        """
+        source = str(self.source(module))
+        program = self.cache / "programs" / f"{module}/{package}".replace("/", "_")
+        if not program.exists():
+            print(f"building {package} of {module}", flush=True)
+            self.go_command("-C", source, "build", *GO_FLAGS, "-o", str(program), f"./{package}")
+        return program
+
     def published(self, name: str) -> Path:
         """Returns a chart that is in no Go module."""
         if self.charts is None or not (self.charts / name).exists():
@@ -233,8 +245,11 @@ class Build:
         self.images[repository] = self.store(json.dumps(manifest).encode())
 
     def go_image(self, repository: str, package: str, place: str, user: int = 0) -> None:
-        """Makes an image like the distroless ones, whose entry point is a Go program."""
-        layers = (self.user("nonroot", 65532), self.go(package, place))
+        self.distroless(repository, self.program(package), place, user)
+
+    def distroless(self, repository: str, program: Path, place: str, user: int) -> None:
+        """Makes an image that holds little but its entry point."""
+        layers = (self.user("nonroot", 65532), self.file(program, place))
         self.image(repository, *layers, Entrypoint=[f"/{place}"], User=str(user))
 
     def busybox(self) -> None:

@@ -9,6 +9,8 @@ from addons.runner.shell import Shell
 
 MODULE = "github.com/tektoncd/pipeline"
 PROGRAMS = "controller webhook events resolvers entrypoint nop workingdirinit sidecarlogresults"
+# Its source is older than the OpenTelemetry that the other add-ons need, and panics at its schema.
+PATCHES = {"knative.dev/pkg observability/resource/default.go": [("semconv.SchemaURL,", '"",')]}
 PIPELINE = """
 apiVersion: tekton.dev/v1
 kind: PipelineRun
@@ -47,10 +49,15 @@ def build(build: Build) -> None:
     files = sorted((build.source(MODULE) / "config").rglob("*.yaml"))
     text = "\n---\n".join(file.read_text() for file in files)
     text = replaced(text, f"ko://{MODULE}/cmd/", "ghcr.io/tektoncd/")
-    text = re.sub(r"cgr.dev/chainguard/busybox@sha256:\w+", "busybox:1", text)
+    text = re.sub(r"(cgr.dev/chainguard/busybox)@sha256:\w+", r"\1:1", text)
     write_files(build.out, {"tekton.yaml": text})
     for name in PROGRAMS.split():
-        build.go_image(f"tektoncd/{name}", f"{MODULE}/cmd/{name}", f"ko-app/{name}", 65532)
+        program = build.program(f"{MODULE}/cmd/{name}", PATCHES)
+        build.distroless(f"tektoncd/{name}", program, f"ko-app/{name}", 65532)
+    resolvers = build.go(f"{MODULE}/cmd/resolvers", "ko-app/resolvers")
+    tini = build.files({}, {"sbin/tini": "/usr/bin/tini"})
+    build.image("tektoncd/resolvers", build.debian("tini"), tini, resolvers, User="65532")
+    build.image("chainguard/busybox", build.debian(), User="65532")
     build.busybox()
 
 

@@ -1,6 +1,6 @@
 """Flux's Helm controller installs and upgrades a release, undoes a drift, and uninstalls it."""
 
-from addons.drafts import flux
+from addons import flux
 from addons.runner import workloads
 from addons.runner.build import Build
 from addons.runner.shell import Shell

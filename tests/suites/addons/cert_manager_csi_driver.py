@@ -6,11 +6,13 @@ from addons.runner.build import Build
 from addons.runner.shell import Shell
 
 MODULE = "github.com/cert-manager/csi-driver"
+# Its release sets the version when it links. Without one, the driver does not register.
+PATCHES = {f"{MODULE} internal/version/version.go": [('AppVersion = ""', 'AppVersion = "v0.16.1"')]}
 
 
 def build(build: Build) -> None:
     build.keep("csi-driver", build.source(MODULE) / "deploy/charts/csi-driver")
-    layers = (build.debian("mount"), build.go(f"{MODULE}/cmd", "driver"))
+    layers = (build.debian("mount"), build.file(build.program(f"{MODULE}/cmd", PATCHES), "driver"))
     build.image("jetstack/cert-manager-csi-driver", *layers, Entrypoint=["/driver"])
     external_provisioner.build_sidecars(build)
     # The chart's release fills in where these are.

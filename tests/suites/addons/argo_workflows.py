@@ -8,6 +8,27 @@ from addons.runner.build import Build
 from addons.runner.shell import Shell
 
 MODULE = "github.com/argoproj/argo-workflows/v4"
+# Its source is older than the client-go that the other add-ons need. The job reaches none of this.
+PATCHES = {
+    f"{MODULE} pkg/apiclient/workflow/workflow.pb.gw.go": [
+        ("forward_WorkflowService_WatchEvents_0(ctx,", "_ = resp //")
+    ],
+    f"{MODULE} server/workflow/store/newer.go": [
+        (
+            "",
+            """package store
+            func (*SQLiteStore) Bookmark(string) {}
+            func (*SQLiteStore) LastStoreSyncResourceVersion() string { return "" }""",
+        )
+    ],
+    f"{MODULE} workflow/executor/newer.go": [
+        (
+            "",
+            """package executor
+            func (g gjsonLabels) Lookup(key string) (string, bool) { return g.Get(key), g.Has(key) }""",
+        )
+    ],
+}
 # The server is left out, because its module lacks the built web pages.
 KUSTOMIZATION = """
 namespace: argo
@@ -46,16 +67,16 @@ def build(build: Build) -> None:
     write_files(build.out / "argo", {"kustomization.yaml": KUSTOMIZATION})
     build.keep("argo/manifests", source / "manifests")
     shutil.copy(
-        source / "manifests/quick-start/base/executor/executor-role.yaml",
+        source / "manifests/quick-start/base/executor/emissary/executor-role.yaml",
         build.out / "argo/executor.yaml",
     )
     # The module lacks the file for Linux. That for macOS uses the same calls.
     signals = "workflow/executor/osspecific/signal_"
     missing = {f"{MODULE} {signals}linux.go": [("", (source / f"{signals}darwin.go").read_text())]}
-    for name in ("workflow-controller", "argoexec"):
-        program = build.program(f"{MODULE}/cmd/{name}", missing)
+    for name, user in (("workflow-controller", "8737"), ("argoexec", "0")):
+        program = build.program(f"{MODULE}/cmd/{name}", PATCHES | missing)
         layers = (build.user("argo", 8737), build.file(program, f"bin/{name}"))
-        build.image(f"argoproj/{name}", *layers, Entrypoint=[name])
+        build.image(f"argoproj/{name}", *layers, Entrypoint=[name], User=user)
     build.busybox()
 
 

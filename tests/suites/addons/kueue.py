@@ -4,6 +4,12 @@ from addons.runner.build import Build
 from addons.runner.shell import Shell
 
 MODULE = "sigs.k8s.io/kueue"
+# Kubeflow Trainer's OpenAPI definitions, which Kueue does not use, name types that are gone.
+PATCHES = {
+    "github.com/kubeflow/trainer/v2 pkg/apis/trainer/v1alpha1/zz_generated.openapi.go": [
+        ("", "package v1alpha1")
+    ]
+}
 QUEUES = """
 apiVersion: kueue.x-k8s.io/v1beta2
 kind: ResourceFlavor
@@ -42,7 +48,8 @@ spec:
 
 def build(build: Build) -> None:
     build.keep("kueue", build.source(MODULE) / "charts/kueue")
-    build.go_image("k8s-staging-images/kueue/kueue", f"{MODULE}/cmd/kueue", "manager", 65532)
+    program = build.program(f"{MODULE}/cmd/kueue", PATCHES)
+    build.distroless("k8s-staging-images/kueue/kueue", program, "manager", 65532)
     build.busybox()
 
 
