@@ -25,7 +25,7 @@ PATCHES = {
         (
             "",
             """package executor
-            func (g gjsonLabels) Lookup(key string) (string, bool) { return g.Get(key), g.Has(key) }""",
+            func (g gjsonLabels) Lookup(k string) (string, bool) { return g.Get(k), g.Has(k) }""",
         )
     ],
 }
@@ -35,6 +35,7 @@ namespace: argo
 resources: [manifests/cluster-install, executor.yaml]
 replicas: [{name: argo-server, count: 0}]
 """
+# The first step finds no file, and so adds its number to nothing.
 WORKFLOW = """
 apiVersion: argoproj.io/v1alpha1
 kind: Workflow

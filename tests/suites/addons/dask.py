@@ -44,5 +44,5 @@ def job(shell: Shell) -> None:
     shell.apply(json.dumps({**kind, "metadata": {"name": "sum"}, "spec": spec}))
     shell.until_field("daskjob/sum", ".status.jobStatus", "Successful")
     # The operator then removes the job's cluster.
-    shell.until("kubectl get pods -l dask.org/component=worker -oname", "^$")
+    shell.until("kubectl get pods -l 'dask.org/component in (scheduler,worker)' -oname", "^$")
     shell.run(f"kubectl delete daskjob sum {shell.timeout}")

@@ -5,6 +5,7 @@ from addons.runner.build import Build
 from addons.runner.shell import Shell
 
 MODULE = "github.com/kyverno/kyverno@v1.19.1"
+CONTROLLERS = ("background-controller", "cleanup-controller", "reports-controller")
 POLICY = """
 apiVersion: kyverno.io/v1
 kind: ClusterPolicy
@@ -31,7 +32,7 @@ spec:
 def build(build: Build) -> None:
     build.keep("kyverno.yaml", build.source(MODULE) / "config/install-latest-testing.yaml")
     packages = {"kyverno": "kyverno", "kyvernopre": "kyverno-init"}
-    packages |= {f"{job}-controller": f"{job}-controller" for job in ("background", "cleanup", "reports")}
+    packages |= {name: name for name in CONTROLLERS}
     for image, package in packages.items():
         program = build.standalone_program(MODULE, f"cmd/{package}")
         build.distroless(f"kyverno/{image}", program, f"ko-app/{package}", 65532)
@@ -44,7 +45,9 @@ def job(shell: Shell) -> None:
     workloads.start(shell, "earlier", "")
     shell.apply(POLICY)
     shell.wait("clusterpolicy/team")
-    shell.refused("kubectl run bare --image=busybox:1 --dry-run=server")
+    # The webhook's rules may be written after the condition.
+    unlabelled = "kubectl run bare --image=busybox:1 --dry-run=server"
+    shell.until(f"sh -c '! {unlabelled} 2>&1'", "(?s)denied the request.*require-app")
     workloads.start(shell, "later", "")
     shell.until_field("pod/later", ".metadata.labels.team", "blue")
     shell.run("kubectl create namespace blue")

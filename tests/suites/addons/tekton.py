@@ -8,7 +8,7 @@ from addons.runner.build import Build, replaced
 from addons.runner.shell import Shell
 
 MODULE = "github.com/tektoncd/pipeline"
-PROGRAMS = "controller webhook events resolvers entrypoint nop workingdirinit sidecarlogresults"
+PROGRAMS = "controller webhook events entrypoint nop workingdirinit sidecarlogresults"
 # Its source is older than the OpenTelemetry that the other add-ons need, and panics at its schema.
 PATCHES = {"knative.dev/pkg observability/resource/default.go": [("semconv.SchemaURL,", '"",')]}
 PIPELINE = """
@@ -54,9 +54,9 @@ def build(build: Build) -> None:
     for name in PROGRAMS.split():
         program = build.program(f"{MODULE}/cmd/{name}", PATCHES)
         build.distroless(f"tektoncd/{name}", program, f"ko-app/{name}", 65532)
-    resolvers = build.go(f"{MODULE}/cmd/resolvers", "ko-app/resolvers")
+    resolvers = build.file(build.program(f"{MODULE}/cmd/resolvers", PATCHES), "ko-app/resolvers")
     tini = build.files({}, {"sbin/tini": "/usr/bin/tini"})
-    build.image("tektoncd/resolvers", build.debian("tini"), tini, resolvers, User="65532")
+    build.image("tektoncd/resolvers", build.debian("git tini"), tini, resolvers, User="65532")
     build.image("chainguard/busybox", build.debian(), User="65532")
     build.busybox()
 

@@ -6,6 +6,9 @@ use tests::cluster::Cluster;
 
 use super::{NODE, apply, has_address, shows, until};
 
+const PROGRAMMED: &str =
+    r#"get gateway door -o jsonpath=<{.status.conditions[?(@.type=="Programmed")].status}>"#;
+
 #[test]
 fn built_in_parts_give_way_and_leave_nothing_behind() {
     if !tests::root("network::counterparts::built_in_parts_give_way_and_leave_nothing_behind") {
@@ -16,7 +19,8 @@ fn built_in_parts_give_way_and_leave_nothing_behind() {
     an_installed_ingress_controller_waits(cluster);
     shows(cluster, "get storageclasses", "local-path-sized");
     shows(cluster, "api-versions", "metrics.k8s.io");
-    shows(cluster, "get gatewayclasses", "orchestrator");
+    create_gateway(cluster);
+    shows(cluster, PROGRAMMED, "<True>");
 
     restart(cluster, "--disable=servicelb,traefik,local-storage,metrics-server");
     shows(cluster, "get services -A -o jsonpath=<{.items[*].metadata.finalizers}>", "<>");
@@ -30,18 +34,20 @@ fn built_in_parts_give_way_and_leave_nothing_behind() {
         || cluster.items("gatewayclasses").len(),
         |count| *count == 0,
     );
+    assert_eq!(cluster.kubectl(PROGRAMMED), "<False>");
+    assert_eq!(cluster.kubectl("get gateway door -o jsonpath=<{.status.addresses}>"), "<>");
+    assert!(!cluster.kubectl("get services").contains("door"));
     assert!(!cluster.kubectl("api-versions").contains("metrics.k8s.io"));
     assert!(!status(cluster).contains("--disable"));
 
     // The real provisioner has the same name, and so has its class.
     let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
         "metadata": {"name": "local-path"}, "provisioner": "rancher.io/local-path"});
-    let file = cluster.dir().join("class.json");
-    std::fs::write(&file, class.to_string()).expect("written");
-    cluster.kubectl(&format!("create -f {}", file.display()));
+    create(cluster, &class);
 
     restart(cluster, "--disable=cloud-controller,local-storage");
     a_cloud_adopts_the_node(cluster);
+    shows(cluster, PROGRAMMED, "<True>");
     assert_eq!(cluster.items("storageclasses").len(), 1);
 }
 
@@ -100,6 +106,21 @@ fn a_cloud_adopts_the_node(cluster: &mut Cluster) {
     cluster.kubectl("logs web");
     assert_eq!(cluster.items("nodes")[0]["status"]["addresses"], addresses);
     shows(cluster, fields, "<cloud://17>");
+}
+
+fn create_gateway(cluster: &Cluster) {
+    shows(cluster, "get gatewayclasses", "orchestrator");
+    let listener = json!({"name": "http", "protocol": "HTTP", "port": 80});
+    let gateway = json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway",
+        "metadata": {"name": "door"},
+        "spec": {"gatewayClassName": "orchestrator", "listeners": [listener]}});
+    create(cluster, &gateway);
+}
+
+fn create(cluster: &Cluster, object: &Value) {
+    let file = cluster.dir().join("object.json");
+    std::fs::write(&file, object.to_string()).expect("written");
+    cluster.kubectl(&format!("create -f {}", file.display()));
 }
 
 fn write_status(cluster: &Cluster, object: &str, status: &Value) {

@@ -84,14 +84,15 @@ class Build:
 
     def program(self, package: str, patches: Patches | None = None) -> Path:
         self.go_command("version")
-        program = self.cache / "programs" / package.replace("/", "_")
+        suffix = f"-{fingerprint(patches)[:8]}" if patches else ""
+        program = self.cache / "programs" / (package.replace("/", "_") + suffix)
         if program.exists():
             return program
 
         print(f"building {package}", flush=True)
         module = self.cache / "module"
-        for suffix in ("mod", "sum"):
-            shutil.copy(module / f"go.{suffix}", module / f"patched.{suffix}")
+        for kind in ("mod", "sum"):
+            shutil.copy(module / f"go.{kind}", module / f"patched.{kind}")
         for name in {place.split()[0] for place in patches or {}}:
             copy = self.cache / "patched" / name
             shutil.rmtree(copy, ignore_errors=True)

@@ -16,6 +16,7 @@ mod publish;
 mod serve;
 mod slices;
 mod sockets;
+mod withdrawal;
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -107,7 +108,7 @@ pub(crate) async fn run(
 }
 
 /// Takes a master that no longer runs the controller out of the Services of Gateways. The last
-/// such master also deletes the default class, unless a Gateway still has a Service.
+/// such master deletes those Services and the default class.
 #[tasks::boxed]
 pub(crate) async fn withdraw(
     context: &Context,
@@ -117,12 +118,11 @@ pub(crate) async fn withdraw(
     let slices = Slices::new(context, config);
     let api = context.api(Slices::NAME);
     context.caches.synced().await;
-    let services = slices.keys();
-    for service in &services {
-        slices.reconcile(service, &api).await?;
+    for service in slices.keys() {
+        slices.reconcile(&service, &api).await?;
     }
-    if is_last && services.is_empty() {
-        publish::delete_class(&context.api(Publisher::NAME)).await?;
+    if is_last {
+        withdrawal::run(&context.caches.get(), &slices, &context.api(Publisher::NAME)).await?;
     }
     Ok(())
 }

@@ -34,7 +34,7 @@ const OPENING: Duration = Duration::from_secs(2);
 /// Pause before a Service that was refused is tried again.
 const SERVICE_RETRY: Duration = Duration::from_secs(10);
 /// Pause while an object's kind is not served, as during a start.
-const KIND_RETRY: Duration = Duration::from_secs(1);
+pub(super) const KIND_RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Item {
@@ -289,20 +289,8 @@ impl Drop for Publisher<'_> {
     }
 }
 
-fn served(id: &Id, api: &Api) -> Option<Kind> {
+pub(super) fn served(id: &Id, api: &Api) -> Option<Kind> {
     id.kind.served(&api.context().registry.catalog().now())
-}
-
-/// Deletes the default class, unless a user has given it to another controller.
-pub(super) async fn delete_class(api: &Api) -> Result<(), Error> {
-    let id = Id::new(ObjectKind::Class, Key::cluster(CLASS));
-    let Some(kind) = served(&id, api) else { return Ok(()) };
-    match api.get(&kind, &id.key).await? {
-        Some(class) if class.text("/spec/controllerName") == Some(CONTROLLER) => {
-            api.delete(&kind, &id.key, &uid_precondition(class.uid())).await
-        }
-        _ => Ok(()),
-    }
 }
 
 impl Controller<Api> for Publisher<'_> {

@@ -23,6 +23,10 @@ pub(super) fn finding(
 ) -> Option<Finding> {
     let node = field(pod, "/spec/nodeName");
     let look = format!("see `{}`", advice::command!("describe node {}", node));
+    let no_sandbox = |message: &str| {
+        Finding::new("Its sandbox cannot be set up.", format!("Check the node; {look}."))
+            .with([message])
+    };
     Some(match cause {
         Cause::Unschedulable(_) => return None,
         Cause::NodeDeleted => {
@@ -53,9 +57,11 @@ pub(super) fn finding(
                 .unwrap_or_else(|| vec![edit_pod(pod, "Correct the volume or its source")]);
             Finding::with_remedies("A volume cannot be mounted.", remedies).with([*message])
         }
-        Cause::Sandbox(warning) => {
-            Finding::new("Its sandbox cannot be set up.", format!("Check the node; {look}."))
-                .with([&warning.message])
+        Cause::Sandbox(warning) => no_sandbox(&warning.message),
+        Cause::Container(container, Fault::CannotStart)
+            if container.waiting()["reason"] == "CreatePodSandboxError" =>
+        {
+            no_sandbox(text(&container.waiting()["message"]))
         }
         Cause::NotStarted(warning) => {
             let remedy = format!("Wait: a large image takes time to pull. If it lasts, {look}.");

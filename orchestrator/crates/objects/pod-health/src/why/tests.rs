@@ -151,6 +151,10 @@ fn containers_tell_why_they_are_not_ready() {
         ("waiting: {reason: ImagePullBackOff}", "the image app.\n  Failed to pull image app"),
         ("waiting: {reason: ErrImageNeverPull}", "not on the node"),
         (r#"waiting: {reason: Config, message: 'configmap "env" not found'}"#, "the ConfigMap env"),
+        (
+            "waiting: {reason: CreatePodSandboxError, message: no CNI}",
+            "no CNI\n  -> Check the node",
+        ),
         ("waiting: {reason: ContainerCreating}", "Create the Secret tls"),
         (
             "waiting: {reason: CrashLoopBackOff}",
