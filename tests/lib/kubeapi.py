@@ -12,11 +12,10 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from cluster import Cluster
 
-T = TypeVar("T")
 Json = dict[str, Any]
 
 LIBC = ctypes.CDLL(None)
@@ -121,7 +120,7 @@ def tls_context(kubeconfig: Path) -> ssl.SSLContext:
     return context
 
 
-def until(what: str, attempt: Callable[[], T | None], seconds: float = 90) -> T:
+def until[T](what: str, attempt: Callable[[], T | None], seconds: float = 90) -> T:
     """The first result that is true, of at most 300 attempts."""
     deadline = time.monotonic() + seconds
     while not (result := attempt()):

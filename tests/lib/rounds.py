@@ -7,7 +7,6 @@ import statistics
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from peer import ApiServer
 from simulation import Cluster
@@ -15,8 +14,7 @@ from simulation import Cluster
 OURS, BASELINE, PEER = "ours", "baseline", "Kubernetes"
 # The result of one run, by row and name.
 Figures = dict[str, dict[str, float]]
-T = TypeVar("T")
-Sides = dict[str, Callable[[contextlib.ExitStack], T]]
+type Sides[T] = dict[str, Callable[[contextlib.ExitStack], T]]
 # The cell of each row; empty where there is no figure.
 Column = Callable[[str], str]
 
@@ -61,7 +59,7 @@ def parse_sides(
 class Rounds:
     """Each run has a new cluster. Every other round takes the sides in reverse order."""
 
-    def __init__(self, sides: Sides[T], count: int, run: Callable[[T], Figures]) -> None:
+    def __init__[T](self, sides: Sides[T], count: int, run: Callable[[T], Figures]) -> None:
         self.runs: dict[str, list[Figures]] = {side: [] for side in sides}
         for nth in range(count):
             for side in reversed(sides) if nth % 2 else sides:

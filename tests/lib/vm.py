@@ -12,9 +12,6 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
-
-T = TypeVar("T")
 
 PACKAGES = (
     "systemd-sysv,udev,dbus,kmod,iproute2,iptables,nftables,procps,sudo,curl,openssh-server,"
@@ -59,7 +56,7 @@ def run(*command: str | Path, stdin: str = "", timeout: float | None = PATIENCE_
     return done.stdout
 
 
-def eventually(what: str, attempt: Callable[[], T]) -> T:
+def eventually[T](what: str, attempt: Callable[[], T]) -> T:
     """Repeats an attempt until it neither fails nor returns something false."""
     deadline, last = time.monotonic() + PATIENCE_SECONDS, ""
     while time.monotonic() < deadline:
@@ -118,7 +115,7 @@ class Machine:
         try:
             pid = int((self.folder / "pid").read_text())
             command = Path(f"/proc/{pid}/cmdline").read_text()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         return pid if str(self.folder / "pid") in command else None
 

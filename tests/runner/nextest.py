@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from collections.abc import Mapping
 from functools import cached_property
 from pathlib import Path
@@ -27,9 +28,13 @@ class Test(NamedTuple):
 
 
 def suite_filters() -> dict[str, str]:
-    """The filterset of each suite that has Rust tests. Python 3.10 has no parser for TOML."""
-    profile = r'^\[profile\.([\w-]+)\]\ndefault-filter = "(.+)"$'
-    return dict(re.findall(profile, CONFIG.read_text(), re.MULTILINE))
+    """The filterset of each suite that has Rust tests."""
+    profiles = tomllib.loads(CONFIG.read_text())["profile"]
+    return {
+        name: profile["default-filter"]
+        for name, profile in profiles.items()
+        if "default-filter" in profile
+    }
 
 
 def filterset(text: str, executables: list[str], *, exact: bool) -> str:

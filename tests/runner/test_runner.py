@@ -9,7 +9,7 @@ from pathlib import Path
 import system
 from choose import MINUTES_MAX, MINUTES_MIN, choose, concerned, spare_minutes
 from main import check_binaries_in_place, marked_tests
-from nextest import CONFIG, suite_filters
+from nextest import suite_filters
 from options import PROGRAMS
 from suites import ALL, DEFAULT, EMULATED, Suite
 
@@ -95,7 +95,6 @@ class Table(unittest.TestCase):
 
     def test_suites_profiles_and_marks_agree(self):
         profiles = set(suite_filters())
-        self.assertEqual(len(profiles), CONFIG.read_text().count("default-filter"))
         self.assertLessEqual(profiles, {suite.name for suite in ALL})
         self.assertLessEqual({suite.name for suite in ALL if not suite.commands}, profiles)
         self.assertLessEqual({suite for suite, _ in marked_tests()}, profiles)

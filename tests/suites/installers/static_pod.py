@@ -58,7 +58,7 @@ def start_pod(node: Api, path: Path, text: str) -> None:
 def answers(api: Api, path: str) -> bool:
     try:
         return bool(api.send("GET", path))
-    except (ApiError, OSError, http.client.HTTPException):
+    except ApiError, OSError, http.client.HTTPException:
         return False
 
 

@@ -58,7 +58,7 @@ class Gateway:
         with self.response(path, body) as response:
             return dict(json.load(response))
 
-    def stream(self, path: str, body: Json) -> Generator[Json, None, None]:
+    def stream(self, path: str, body: Json) -> Generator[Json]:
         """Has a connection of its own, which ends with the iterator."""
         with contextlib.closing(Gateway(self.connection.host)) as own:
             # Logs in, and lets the member catch up.

@@ -9,14 +9,12 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TypeVar
 
 from cluster import TARGET
 from gateway import CLIENT_PORT, PEER_PORT, Gateway, RequestError, encode
 from kubeapi import Json
 from plan import Plan
 
-T = TypeVar("T")
 TOOLS = Path(os.environ.get("TESTS_TOOLS", TARGET / "tools")).resolve()
 DEADLINE_SECONDS = 120
 FLAGS = (
@@ -195,7 +193,7 @@ class Cluster:
         self.start(self.members)
         self.settle()
 
-    def wait(self, what: str, attempt: Callable[[], T | None]) -> T:
+    def wait[T](self, what: str, attempt: Callable[[], T | None]) -> T:
         """Repeats the attempt until it returns something true. No member may exit meanwhile."""
         deadline = time.monotonic() + DEADLINE_SECONDS
         cause = ""

@@ -86,7 +86,7 @@ class Exchange:
     async def run(self) -> None:
         try:
             await asyncio.wait_for(self.connect_and_send(), PATIENCE_SECONDS)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             self.notes["hangs"] = "yes"
         except DISCONNECTED:
             pass

@@ -55,7 +55,7 @@ def header_frames(stream: int, headers: Headers, *, end: bool, encoded: bytes = 
 
 
 class Stream:
-    def __init__(self, connection: "Connection", number: int, received: Message) -> None:
+    def __init__(self, connection: Connection, number: int, received: Message) -> None:
         self.connection = connection
         self.number = number
         self.received = received

@@ -22,7 +22,7 @@ class Known:
     def covers(self, found: Difference) -> bool:
         patterns = self.case, self.key, self.ours, self.nginx
         texts = found.case.name, found.key, found.ours, found.nginx
-        return all(map(re.fullmatch, patterns, texts)) and self.condition(found)
+        return all(map(re.fullmatch, patterns, texts, strict=True)) and self.condition(found)
 
 
 def decoded(url: str) -> tuple[str, str, str]:
