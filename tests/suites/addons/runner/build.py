@@ -27,7 +27,7 @@ MANIFEST = f"{OCI}manifest.v1+json"
 OWN = "github.com/cert-manager/cert-manager/programs"
 # Without optimization, which compiles faster.
 GO_FLAGS = ["-mod=mod", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w"]
-GO_ENVIRONMENT = {"CGO_ENABLED": "0", "GOTOOLCHAIN": "go1.27.3"}
+GO_ENVIRONMENT = {"CGO_ENABLED": "0"}
 # For each "MODULE FILE", texts and their replacements. The empty text stands for the whole file.
 Patches = dict[str, list[tuple[str, str]]]
 
