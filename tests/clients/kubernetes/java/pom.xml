@@ -5,6 +5,9 @@
   <artifactId>session</artifactId>
   <version>1</version>
   <packaging>pom</packaging>
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>io.fabric8</groupId>

@@ -1,5 +1,4 @@
 // A session of the official JavaScript client. What it prints is in ../node.txt.
-// Version 1, since version 2 needs a newer Node than Debian has.
 
 import { createRequire } from "node:module";
 import { PassThrough } from "node:stream";
