@@ -18,7 +18,7 @@ jobs:
         # What users run, and the same with assertions.
         profile: [release, checked]
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v4
         with:
@@ -26,6 +26,24 @@ jobs:
 
       - name: Install Rust
         run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          cache: false # root builds, with a cache of its own
+
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
 
       - name: Prepare the runner
         run: |

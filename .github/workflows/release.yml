@@ -22,7 +22,7 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     # Binaries from Debian 12 run on RHEL 9. Those from the runner's Ubuntu may need its newer glibc.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 120
     env:
       OLDEST_GLIBC: "2.34"
