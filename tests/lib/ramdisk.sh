@@ -62,7 +62,7 @@ add_modules() {
   mkdir -p "$root/lib/modules/$version"
   (
     cd "$keep/modules/$version" &&
-      cp -r --parents modules.{builtin,order} kernel/{net,fs/overlayfs,lib,crypto,arch/x86/crypto} \
+      cp -R --parents modules.{builtin,order} kernel/{net,fs/overlayfs,lib,crypto,arch/x86/crypto} \
         kernel/drivers/{net/veth.ko,net/wireguard,block/loop.ko} "$root/lib/modules/$version"
   )
   depmod -b "$root" "$version" 2>/dev/null || busybox depmod -b "$root" "$version"

@@ -17,7 +17,7 @@ for folder in opt root tmp var/lib var/log; do
 done
 chmod 1777 root/tmp
 rm -rf root/etc/{cni,kubernetes,orchestrator,hosts,resolv.conf} root/usr/local/bin/orchestrator
-cp -r etc root/
+cp -R etc root/
 touch root/usr/local/bin/orchestrator
 mount --bind -o ro "$3" root/usr/local/bin/orchestrator
 
