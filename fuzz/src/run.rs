@@ -220,7 +220,6 @@ fn is_selected(name: &str, args: &[String]) -> bool {
 ///
 /// It takes libtest's `--list`, `--ignored` and `--exact`. With those a runner starts each target in
 /// a process of its own, and the target gets the time that it would have had among all.
-#[must_use]
 pub fn main(all: &[Target]) -> ExitCode {
     let args = Vec::from_iter(std::env::args().skip(1));
     let has = |flag: &str| args.iter().any(|arg| arg == flag);

@@ -1,6 +1,6 @@
 //! The allocator of the `store` command. A program that embeds the library has its own.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -22,7 +22,7 @@ pub(crate) fn refuse_huge_pages() {
 
 /// Returns the pages that any thread has freed to the system. mimalloc does so only in the course of
 /// later allocations, so an idle store would keep the memory of its last burst.
-pub(crate) async fn release_freed_memory() -> Infallible {
+pub(crate) async fn release_freed_memory() -> ! {
     store::engine::set_reclaim_hook(|| mi_collect(true));
     loop {
         tokio::time::sleep(RELEASE_INTERVAL).await;

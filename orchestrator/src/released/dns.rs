@@ -1,6 +1,5 @@
 //! `orchestrator::dns` as it was released.
 
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
 
@@ -82,7 +81,7 @@ pub async fn publish(
     context: Context,
     config: Config,
     server: Option<SocketAddrV4>,
-) -> Result<(), Infallible> {
+) -> Result<(), !> {
     ::dns::publish(context.for_node(), config.with(Options::default()), server.map(Into::into))
         .await
 }
@@ -110,7 +109,7 @@ impl Server {
         context: Context,
         options: Options,
         stop: CancellationToken,
-    ) -> Result<(), Infallible> {
+    ) -> Result<(), !> {
         ::dns::run(context.for_node(), self.config.with(options), self.listener, stop).await
     }
 }

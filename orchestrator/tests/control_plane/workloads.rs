@@ -91,7 +91,7 @@ async fn change_volumes(cluster: &Cluster) {
 
 /// Makes namespaces with a workload and its Service, and deletes some of either.
 async fn come_and_go(mut client: Client) {
-    for turn in 0_u32.. {
+    for turn in 0..u32::MAX {
         let name = format!("extra-{turn}");
         insist(&mut client, Method::POST, NAMESPACES, &json!({"metadata": {"name": name}})).await;
         let workload = workload(["Job", "DaemonSet", "Deployment"][rand::random_range(0..3)]);

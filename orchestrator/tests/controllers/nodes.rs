@@ -88,7 +88,7 @@ async fn a_silent_node_is_out_until_it_speaks_again() {
     let lease = json!({"metadata": {"name": "n0", "namespace": "kube-node-lease"}});
     cluster.create(&LEASE, lease).await;
     let heartbeat = async {
-        for second in 0.. {
+        for second in 0..u32::MAX {
             let at = format!("2026-01-01T00:{:02}:{:02}.000000Z", second / 60, second % 60);
             let lease = Key::namespaced("kube-node-lease", "n0");
             let renew = |lease: &mut Object| lease.set("/spec/renewTime", at.as_str());

@@ -3,7 +3,6 @@
 //! Connections beyond a server's limit wait in the kernel's backlog. An error, most likely a lack
 //! of file descriptors, never closes the port: the loop logs it, pauses and tries again.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -43,7 +42,7 @@ pub async fn serve<F: Future<Output: Send> + Send + 'static>(
     listener: &TcpListener,
     limit: usize,
     handle: impl FnMut(TcpStream, SocketAddr) -> F,
-) -> Infallible {
+) -> ! {
     serve_in(&mut JoinSet::new(), listener, limit, handle).await
 }
 
@@ -53,7 +52,7 @@ pub async fn serve_in<F: Future<Output: Send> + Send + 'static>(
     listener: &TcpListener,
     limit: usize,
     mut handle: impl FnMut(TcpStream, SocketAddr) -> F,
-) -> Infallible {
+) -> ! {
     loop {
         tokio::select! {
             Some(_) = connections.join_next() => {}

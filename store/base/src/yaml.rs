@@ -57,16 +57,18 @@ pub fn copied_bytes(text: &str) -> usize {
     {
         let own = NODE_BYTES + event.tag().map_or(0, |tag| tag.to_string().len());
         let (anchor, bytes) = match &event {
-            Event::SequenceStart(..) | Event::MappingStart(..) => {
+            Event::SequenceStart { .. } | Event::MappingStart { .. } => {
                 open.push((event.anchor_id(), own));
                 continue;
             }
-            Event::SequenceEnd | Event::MappingEnd => open.pop().unwrap_or_default(),
-            Event::Scalar(value, ..) => (event.anchor_id(), own + value.len()),
-            Event::Alias(anchor) => (None, anchored.get(anchor).copied().unwrap_or(own)),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => open.pop().unwrap_or_default(),
+            Event::Scalar { value, .. } => (event.anchor_id(), own + value.len()),
+            Event::Alias { anchor_id, .. } => {
+                (None, anchored.get(anchor_id).copied().unwrap_or(own))
+            }
             _ => continue,
         };
-        if anchor.is_some() || matches!(event, Event::Alias(_)) {
+        if anchor.is_some() || matches!(event, Event::Alias { .. }) {
             copied = copied.saturating_add(bytes);
         }
         anchored.extend(anchor.map(|anchor| (anchor, bytes)));

@@ -211,11 +211,8 @@ fn start_opensearch(cluster: &Cluster, home: &Path) -> Process {
     std::fs::write(dir.join("config/log4j2.properties"), log).unwrap();
     let mut java = cluster.world.command("unshare");
     java.args(["--map-user=1", "--map-group=1", "java", "-Xmx512m", "-XX:+UseSerialGC"])
-        .args([
-            "-XX:TieredStopAtLevel=1",
-            "-Djava.security.manager=allow",
-            "-Dlog4j2.disable.jmx=true",
-        ])
+        .args(["-XX:TieredStopAtLevel=1", "-Dlog4j2.disable.jmx=true"])
+        .arg(format!("-javaagent:{}/agent/opensearch-agent.jar", home.display()))
         .arg(format!("-Dopensearch.path.home={}", home.display()))
         .arg(format!("-Dopensearch.path.conf={}", dir.join("config").display()))
         .arg(format!("-Djava.io.tmpdir={}", dir.display()))

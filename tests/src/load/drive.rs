@@ -187,7 +187,7 @@ impl<W: Work> Client<W> {
     /// Asks once more, unless time or requests are used up. The latency counts from `due`.
     fn ask(&mut self, calls: &mut Calls, now: Instant, due: Instant) -> bool {
         let take = |left: u64| left.checked_sub(1);
-        let left = || self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+        let left = || self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         if now >= self.end || self.refused.is_some() || !left() {
             return false;
         }

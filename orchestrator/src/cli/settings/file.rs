@@ -91,7 +91,8 @@ fn parse(path: &Path, text: &str) -> Result<Vec<Setting>, LineError> {
     let mut events = Vec::new();
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| LineError::syntax(text, &error))?;
-        if event.is_node() || matches!(event, Event::SequenceEnd | Event::MappingEnd) {
+        if event.is_node() || matches!(event, Event::SequenceEnd { .. } | Event::MappingEnd { .. })
+        {
             events.push((event, span.start.line()));
         }
     }
@@ -99,8 +100,8 @@ fn parse(path: &Path, text: &str) -> Result<Vec<Setting>, LineError> {
     let mut settings: Vec<Setting> = Vec::new();
     while let Some((document, line)) = reader.events.next() {
         match document {
-            Event::MappingStart(..) => {}
-            Event::Scalar(text, style, ..) if is_null(&text, style) => continue,
+            Event::MappingStart { .. } => {}
+            Event::Scalar { value: text, style, .. } if is_null(&text, style) => continue,
             _ => return Err(LineError::new(line, NOT_A_KEY)),
         }
         while let Some(setting) = reader.setting(path)? {
@@ -120,7 +121,7 @@ pub(super) fn line(key: &str, values: &[String]) -> String {
         value.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
             && value.chars().all(|c| c.is_ascii_alphanumeric() || "/.-_:@=".contains(c))
             && !value.ends_with(':')
-            && !is_null(value, ScalarStyle::Plain)
+            && !NULLS.contains(&value)
     };
     match values {
         [value] if is_plain(value) => format!("{key}: {value}"),
@@ -143,8 +144,8 @@ impl<'a> Reader<'a> {
         // Other text is not quoted in errors: it may be a secret that has lost its key.
         let is_name = |key: &str| key.chars().all(|c| c.is_alphanumeric() || "-_+".contains(c));
         let (key, line) = match self.events.next() {
-            None | Some((Event::MappingEnd, _)) => return Ok(None),
-            Some((Event::Scalar(key, ..), line)) if is_name(&key) => (key, line),
+            None | Some((Event::MappingEnd { .. }, _)) => return Ok(None),
+            Some((Event::Scalar { value: key, .. }, line)) if is_name(&key) => (key, line),
             Some((_, line)) => return Err(LineError::new(line, NOT_A_KEY)),
         };
         let values = self.events.next().and_then(|(event, _)| self.values(event, true));
@@ -162,18 +163,20 @@ impl<'a> Reader<'a> {
         let anchor = event.anchor_id();
         let mut values = Vec::new();
         match event {
-            Event::Scalar(text, style, ..) if is_null(&text, style) => {}
-            Event::Scalar(text, ..) => values.push(text.trim_end_matches('\n').to_owned()),
-            Event::Alias(anchor) => {
+            Event::Scalar { value: text, style, .. } if is_null(&text, style) => {}
+            Event::Scalar { value: text, .. } => {
+                values.push(text.trim_end_matches('\n').to_owned())
+            }
+            Event::Alias { anchor_id: anchor, .. } => {
                 values.clone_from(self.anchors.get(&anchor)?);
                 // Lists of lists could double with every line.
                 if values.len() > 1 && !may_be_list {
                     return None;
                 }
             }
-            Event::SequenceStart(..) if may_be_list => loop {
+            Event::SequenceStart { .. } if may_be_list => loop {
                 match self.events.next()?.0 {
-                    Event::SequenceEnd => break,
+                    Event::SequenceEnd { .. } => break,
                     item => values.extend(self.values(item, false)?),
                 }
             },
@@ -184,6 +187,8 @@ impl<'a> Reader<'a> {
     }
 }
 
+const NULLS: [&str; 5] = ["", "~", "null", "Null", "NULL"];
+
 fn is_null(text: &str, style: ScalarStyle) -> bool {
-    style == ScalarStyle::Plain && matches!(text, "" | "~" | "null" | "Null" | "NULL")
+    matches!(style, ScalarStyle::Plain { .. }) && NULLS.contains(&text)
 }

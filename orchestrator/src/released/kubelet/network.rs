@@ -3,7 +3,6 @@
 mod mesh;
 mod routes;
 
-use std::convert::Infallible;
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
@@ -142,12 +141,12 @@ impl Network {
     }
 
     #[tasks::boxed]
-    pub async fn maintain(&self) -> Infallible {
+    pub async fn maintain(&self) -> ! {
         self.0.maintain().await
     }
 
     #[tasks::boxed]
-    pub async fn connect_peers(&self, options: &MeshOptions, peers: &Peers) -> Infallible {
+    pub async fn connect_peers(&self, options: &MeshOptions, peers: &Peers) -> ! {
         self.0.connect_peers(&options.current(), &peers.0).await
     }
 
@@ -161,7 +160,7 @@ impl Network {
         options: &MeshOptions,
         set: &ClusterSet,
         probed: &Peers,
-    ) -> Infallible {
+    ) -> ! {
         self.0.connect_clusters(&options.current(), set, &probed.0).await
     }
 }

@@ -1,6 +1,5 @@
 //! Turns with plain futures as streams, and with hyper on both ends of a pipe.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -87,7 +86,7 @@ async fn connect<F: Future<Output = ()> + Send + 'static>(
 
     let (io, mut turns) = turns(server, true);
     let service = service_fn(move |_: Request<Incoming>| {
-        handler().map(|()| Ok::<_, Infallible>(Response::new("x".repeat(1000)))).boxed()
+        handler().map(|()| Ok::<_, !>(Response::new("x".repeat(1000)))).boxed()
     });
     let mut serving =
         Box::pin(Builder::new(turns.executor()).serve_connection(TokioIo::new(io), service));

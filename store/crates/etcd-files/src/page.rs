@@ -141,8 +141,8 @@ impl Element {
             let child = self.child.to_le_bytes();
             [self.pos, self.key, word(&child, 0), word(&child, 4)]
         };
-        for (place, word) in bytes.chunks_exact_mut(4).zip(words) {
-            place.copy_from_slice(&word.to_le_bytes());
+        for (place, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
+            *place = word.to_le_bytes();
         }
         bytes
     }

@@ -251,7 +251,7 @@ fn elements_that_overlap_are_refused() {
     let element = |page: &[u8], nth| {
         Element::decode(page[place(nth)].try_into().expect("an element's length"), true)
     };
-    let versions = file.chunks_exact_mut(PAGE).find(|page| {
+    let versions = file.chunks_mut(PAGE).find(|page| {
         let header = Header::decode(page.first_chunk().expect("a page is longer"));
         header.flags == LEAF && header.count == 2 && element(page, 0).value > 1000
     });

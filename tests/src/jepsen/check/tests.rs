@@ -330,7 +330,7 @@ fn the_search_agrees_with_trying_every_order() {
                 let action = match random.random_range(0..4) {
                     0 => Action::Write(to),
                     1 => Action::Swap(from, to),
-                    _ => Action::Read(Some(from).filter(|_| random.random_bool(0.8))),
+                    _ => Action::Read(random.random_bool(0.8).then_some(from)),
                 };
                 let returned = Some(called + random.random_range(1..6));
                 Step { called, returned: returned.filter(|_| random.random_bool(0.8)), action }

@@ -138,7 +138,7 @@ pub async fn append(mut client: Client, next: &AtomicU64, pause: Duration, log: 
 
 /// Changes the templates of the Deployment and the StatefulSet, and deletes the latter's pods.
 pub async fn roll_out(mut client: Client, interval: Duration) {
-    for turn in 1_usize.. {
+    for turn in 1..usize::MAX {
         sleep(interval).await;
         let annotations = json!({VERSION: turn.to_string()});
         let patch = json!({"spec": {"template": {"metadata": {"annotations": annotations}}}});

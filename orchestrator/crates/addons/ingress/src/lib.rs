@@ -47,7 +47,6 @@ mod simulation;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -116,7 +115,7 @@ fn start_controllers(context: &Context, config: &Config, router: &Router) {
         let withdrawal = Box::pin(acme::withdraw_with_retries(context.separate()));
         context.spawn_unfenced("acme", async {
             withdrawal.await;
-            std::future::pending::<Result<(), Infallible>>().await
+            std::future::pending::<Result<(), !>>().await
         });
     }
     if let Some(config) = gateway::Config::of(config, context.registry.service_cidr()) {
@@ -246,7 +245,7 @@ impl Drop for IngressController<'_> {
 }
 
 impl IngressController<'_> {
-    async fn follow(&mut self, bound: oneshot::Sender<()>) -> Infallible {
+    async fn follow(&mut self, bound: oneshot::Sender<()>) -> ! {
         let changes = self.subscribe();
         let mut bound = Some(bound);
         let mut challenges = self.router.challenges.clone();

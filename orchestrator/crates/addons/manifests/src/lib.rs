@@ -25,7 +25,6 @@ mod reconcile;
 mod state;
 mod write;
 
-use std::convert::Infallible;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -66,7 +65,7 @@ impl Config {
 
 /// Runs until the context's token is cancelled.
 #[tasks::boxed]
-pub async fn run(context: Context, config: Config) -> Result<(), Infallible> {
+pub async fn run(context: Context, config: Config) -> Result<(), !> {
     let stop = context.token();
     let mut reconciler = Reconciler::new(context, config.clone());
     // An empty folder in the place of a lost one would have every object pruned.

@@ -75,7 +75,7 @@ macro_rules! command_for {
     ($selection:expr, $template:literal $(, $value:expr)* $(,)?) => {{
         // The compiler counts the values. `concat!` makes it refuse `{name}`, which gets no value.
         let _ = format_args!(concat!($template) $(, stringify!($value))*);
-        $selection.command($template, &[$($value.to_string()),*])
+        $selection.command($template, &[$(ToString::to_string(&$value)),*])
     }};
 }
 

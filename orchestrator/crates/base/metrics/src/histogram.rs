@@ -34,7 +34,7 @@ impl Histogram {
         let Some((_, count)) = buckets.iter().find(|(bound, _)| value <= *bound) else { return };
         count.fetch_add(1, Ordering::Relaxed);
         let add = |bits| Some((f64::from_bits(bits) + value).to_bits());
-        let _ = sum.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let _ = sum.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 }
 

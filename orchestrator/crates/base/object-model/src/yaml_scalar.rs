@@ -4,7 +4,8 @@
 //! |---|---|---|
 //! | `52e4817`, a commit hash | a string | a number that is too large |
 //! | `tRue`, `yEs` | strings | booleans |
-//! | `0X1F`, `1__000` | integers | strings |
+//! | `1__000` | an integer | a string |
+//! | `on`, `no` as keys | `true`, `false` | the same words |
 //! | `1.0`, `1e3` | integers | floats |
 //!
 //! The library has no hook for this decision, so such scalars are respelled before it reads them.
@@ -39,8 +40,9 @@ pub fn disambiguate(document: &str) -> Cow<'_, str> {
     for event in Parser::new_from_str(document) {
         // The decoder reports a syntax error, with its column in the original.
         let Ok((event, span)) = event else { return Cow::Borrowed(document) };
-        if let Event::Scalar(scalar, ScalarStyle::Plain, _, None) = event
-            && let Some(spelling) = unambiguous_spelling(&scalar)
+        if let Event::Scalar { value: scalar, style: ScalarStyle::Plain { .. }, tag: None, .. } =
+            event
+            && let Some(spelling) = unambiguous_spelling(&scalar).or_else(|| boolean(&scalar))
             && let Some(range) = span.byte_range()
             && let Some(before) = document.get(copied..range.start)
             && document[range.start..].starts_with(&*scalar)
@@ -63,7 +65,19 @@ pub fn disambiguate(document: &str) -> Cow<'_, str> {
 fn has_ambiguous_word(document: &str) -> bool {
     let ends_word = |c: char| matches!(c, '\0'..=' ' | ',' | '[' | ']' | '{' | '}' | '"' | '\'');
     let mut words = document.split(ends_word).filter(|word| !word.is_empty());
-    words.any(|word| unambiguous_spelling(word.trim_matches(':')).is_some())
+    words.any(|word| {
+        unambiguous_spelling(word.trim_matches(':')).is_some()
+            || word.strip_suffix(':').and_then(boolean).is_some()
+    })
+}
+
+/// The usual spelling of a boolean that only YAML 1.1 knows.
+fn boolean(scalar: &str) -> Option<String> {
+    match scalar {
+        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some("true".to_owned()),
+        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Some("false".to_owned()),
+        _ => None,
+    }
 }
 
 /// `None` if the scalar can stay as it is.
@@ -157,6 +171,7 @@ mod tests {
             read("[.5, .5_0, 1234e56, Yes, off, ~]"),
             json!([0.5, 0.5, 1.234e59, true, false, null])
         );
+        assert_eq!(read("{on: 1, n: 2, 'no': 3}"), json!({"true": 1, "false": 2, "no": 3}));
     }
 
     #[test]

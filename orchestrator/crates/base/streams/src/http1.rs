@@ -4,7 +4,6 @@
 //! body. [`serve`] and [`connect`] box all three, and it is compiled once, in this crate. Neither
 //! spawns a task: a connection ends when its future or its response is dropped.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -78,7 +77,7 @@ fn serve_boxed(stream: Box<dyn Stream>, options: ServeOptions, handler: Handler)
         builder.max_buf_size(bytes);
     }
 
-    let service = service_fn(move |request| handler(request).map(Ok::<_, Infallible>));
+    let service = service_fn(move |request| handler(request).map(Ok::<_, !>));
     builder.serve_connection(TokioIo::new(stream), service).with_upgrades().boxed()
 }
 

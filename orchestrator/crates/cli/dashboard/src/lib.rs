@@ -24,7 +24,6 @@ mod surveys;
 mod terminal;
 mod upstream;
 
-use std::convert::Infallible;
 use std::io::{ErrorKind, IsTerminal as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -150,13 +149,13 @@ async fn listen(address: Option<SocketAddr>) -> anyhow::Result<TcpListener> {
 }
 
 /// Prints the address and opens it. On a terminal, each Enter prints a new one.
-async fn announce(server: &Server, address: SocketAddr, open: bool) -> Infallible {
+async fn announce(server: &Server, address: SocketAddr, open: bool) -> ! {
     let print = |text: &str| _ = writeln!(std::io::stdout(), "{text}");
     let client = server.contexts.first.link().client;
     print(&format!("The dashboard of context {:?} ({}):", client.context(), client.server()));
     let Some(logins) = &server.logins else {
         print(&format!("  http://{address}/\nEach user logs in with a token. Ctrl-C stops it."));
-        return std::future::pending().await;
+        std::future::pending().await
     };
     let url = |holder| {
         format!("http://{address}/#code={}", logins.new_code(holder, jiff::Timestamp::now()))
@@ -182,7 +181,7 @@ async fn announce(server: &Server, address: SocketAddr, open: bool) -> Infallibl
     std::future::pending().await
 }
 
-async fn accept(server: &Arc<Server>, listener: &TcpListener) -> Infallible {
+async fn accept(server: &Arc<Server>, listener: &TcpListener) -> ! {
     let limiter = Limiter::new(UNAUTHENTICATED_MAX, CONNECTIONS_MAX);
     loop {
         let (stream, client) = base::accept::next(listener).await;

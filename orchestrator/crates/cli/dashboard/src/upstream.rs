@@ -1,6 +1,5 @@
 //! The connection to the API server, which moves to another master when that one is lost.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -78,7 +77,7 @@ impl Upstream {
         self.link.lock().client.context().to_owned()
     }
 
-    pub(crate) async fn keep_connected(&self) -> Infallible {
+    pub(crate) async fn keep_connected(&self) -> ! {
         let mut masters = Vec::new();
         let mut probes = 0;
         loop {

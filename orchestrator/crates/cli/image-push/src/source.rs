@@ -1,6 +1,5 @@
 //! Where an image is taken from.
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
@@ -26,9 +25,9 @@ pub(crate) enum Source {
 }
 
 impl FromStr for Source {
-    type Err = Infallible;
+    type Err = !;
 
-    fn from_str(text: &str) -> Result<Self, Infallible> {
+    fn from_str(text: &str) -> Result<Self, !> {
         Ok(match BUILDERS.into_iter().find(|builder| *builder == text) {
             Some(builder) => Self::Builder(builder),
             None if text == "-" => Self::StandardInput,

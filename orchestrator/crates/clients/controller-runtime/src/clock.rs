@@ -5,7 +5,6 @@
 //! compares the two clocks. When they have moved apart it notifies the controllers and the pod
 //! workers, which compute their timers anew.
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
@@ -58,7 +57,7 @@ pub fn is_ahead(stamp: Timestamp, now: Timestamp) -> bool {
 pub(super) async fn watch_jumps(
     jumps: watch::Sender<()>,
     stop: CancellationToken,
-) -> Result<(), Infallible> {
+) -> Result<(), !> {
     let mut detector = JumpDetector::default();
     while stop.run_until_cancelled(tokio::time::sleep(CHECK_EVERY)).await.is_some() {
         if let (_, Some(jump)) = detector.now() {

@@ -2,7 +2,6 @@
 
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -147,9 +146,9 @@ impl Context {
         &'a self,
         component: &'a str,
         mut work: impl FnMut(CancellationToken) -> F + Send + 'a,
-    ) -> Reply<'a, (), Infallible>
+    ) -> Reply<'a, (), !>
     where
-        F: Future<Output = Result<(), Infallible>> + Send + 'a,
+        F: Future<Output = Result<(), !>> + Send + 'a,
     {
         let work: Lead<'a> = Box::new(move |term| Box::pin(work(term)));
         self.backend().0.lead(component, self.identity(), self.token(), work)

@@ -94,11 +94,20 @@ pub(crate) fn describe(error: &kube::Error) -> String {
     redacted(error).unwrap_or_else(|| error.to_string())
 }
 
+/// Describes an error of kube's YAML parser by its line and column. Its own text quotes the input.
+pub(crate) fn invalid_at(place: Option<(u64, u64)>) -> String {
+    match place {
+        Some((line, column)) => format!("invalid at line {line} column {column}"),
+        None => "invalid".to_owned(),
+    }
+}
+
 /// Other words for an error that would quote a key, or the variables or output of an exec plugin.
 fn redacted(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     match error.downcast_ref() {
         Some(AuthError::AuthExecParse(error)) => {
-            Some(format!("the output of the exec plugin is invalid: {}", base::redact::yaml(error)))
+            let place = error.location().map(|at| (at.line(), at.column()));
+            Some(format!("the output of the exec plugin is {}", invalid_at(place)))
         }
         Some(AuthError::AuthExecRun { out, .. }) => {
             let complaint = String::from_utf8_lossy(&out.stderr);
@@ -169,8 +178,9 @@ mod tests {
 
     #[test]
     fn the_output_of_an_exec_plugin_is_not_quoted() {
-        let invalid = serde_saphyr::from_str::<Value>("{token: hunter2").unwrap_err();
-        let error = kube::Error::Auth(AuthError::AuthExecParse(invalid.into()));
+        let parsed = kube::config::Kubeconfig::from_yaml("{token: hunter2");
+        let Err(kube::config::KubeconfigError::Parse(invalid)) = parsed else { panic!("parsed") };
+        let error = kube::Error::Auth(AuthError::AuthExecParse(invalid));
         for message in [describe(&error), root_cause(&error)] {
             assert!(message.contains("line 1") && !message.contains("hunter2"), "{message}");
         }

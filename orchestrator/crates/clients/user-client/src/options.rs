@@ -144,7 +144,9 @@ impl Options {
         for path in self.paths() {
             let failed = |error| {
                 let why = match error {
-                    KubeconfigError::Parse(error) => base::redact::yaml(&error),
+                    KubeconfigError::Parse(error) => crate::error::invalid_at(
+                        error.location().map(|at| (at.line(), at.column())),
+                    ),
                     KubeconfigError::ReadConfig(error, _)
                         if error.kind() == ErrorKind::PermissionDenied =>
                     {

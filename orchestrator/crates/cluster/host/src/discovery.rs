@@ -6,7 +6,6 @@
 //! Only the cluster's primary family is used. With IPv6 the query is a multicast to all nodes.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
@@ -105,7 +104,7 @@ async fn ask(
 
 /// Answers the queries for a master whose API server listens at `api`.
 #[tasks::boxed]
-pub async fn respond(store_id: u64, api: SocketAddr, family: IpFamily) -> Infallible {
+pub async fn respond(store_id: u64, api: SocketAddr, family: IpFamily) -> ! {
     if !api.ip().is_loopback() {
         let Err(error) = serve(store_id, api, family).await;
         logging::info!(%error, "this master answers no broadcasts at UDP port {}", api.port());
@@ -113,7 +112,7 @@ pub async fn respond(store_id: u64, api: SocketAddr, family: IpFamily) -> Infall
     std::future::pending().await
 }
 
-async fn serve(store_id: u64, api: SocketAddr, family: IpFamily) -> io::Result<Infallible> {
+async fn serve(store_id: u64, api: SocketAddr, family: IpFamily) -> io::Result<!> {
     let [query, answer] = datagrams(store_id);
     let socket = UdpSocket::bind((family.unspecified(), api.port())).await?;
     loop {

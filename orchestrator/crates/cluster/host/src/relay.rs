@@ -1,6 +1,5 @@
 //! Passes connections and DNS queries from one network namespace to another.
 
-use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -41,7 +40,7 @@ pub fn reset(stream: &TcpStream) {
 }
 
 /// Passes each query to the name server of that moment, and its answer back.
-pub async fn datagrams(socket: &UdpSocket, server: impl Fn() -> Option<SocketAddr>) -> Infallible {
+pub async fn datagrams(socket: &UdpSocket, server: impl Fn() -> Option<SocketAddr>) -> ! {
     let pass = async |query: Vec<u8>, client: SocketAddr| {
         let server = server().ok_or(ErrorKind::NotFound)?;
         let own: IpAddr = if server.is_ipv4() { [0; 4].into() } else { [0_u8; 16].into() };

@@ -1,6 +1,5 @@
 //! `orchestrator machine`, and the commands that a local cluster passes on to a master.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::Path;
@@ -99,7 +98,7 @@ impl Command {
 }
 
 /// Replaces this process by `orchestrator WORDS` on the first master that runs, or else the first.
-pub fn on_master(data_dir: &Path, words: &[OsString]) -> anyhow::Result<Infallible> {
+pub fn on_master(data_dir: &Path, words: &[OsString]) -> anyhow::Result<!> {
     let layout = Layout::read(data_dir)?;
     let first = || layout.machines().into_iter().find(Machine::is_master);
     let master = layout.running_master().or_else(first).context("the cluster has no master")?;

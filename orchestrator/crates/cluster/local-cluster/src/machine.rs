@@ -4,7 +4,6 @@
 //! mounts. It outlives `up`, as the pods do; the machine is *on* for as long as it lives. Process
 //! ids and all files but `/var/log` and `/etc/resolv.conf` are the host's.
 
-use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, ErrorKind, Write as _};
@@ -150,7 +149,7 @@ impl Machine {
     }
 
     /// `machine hold`: makes the namespaces and keeps them.
-    pub(crate) fn hold(&self) -> anyhow::Result<Infallible> {
+    pub(crate) fn hold(&self) -> anyhow::Result<!> {
         let all = NAMESPACES.iter().map(|(_, flag)| *flag).collect();
         unshare(all).context("cannot make namespaces")?;
         nix::unistd::sethostname(&self.name).context("cannot set the host name")?;
@@ -177,7 +176,7 @@ impl Machine {
         &self,
         program: impl AsRef<OsStr>,
         args: impl IntoIterator<Item: AsRef<OsStr>>,
-    ) -> anyhow::Result<Infallible> {
+    ) -> anyhow::Result<!> {
         let directory = std::env::current_dir().unwrap_or_else(|_| "/".into());
         let files = NAMESPACES.iter().map(|(kind, flag)| Ok((self.namespace(kind)?, *flag)));
         let files: Vec<_> = files.collect::<anyhow::Result<_>>()?;

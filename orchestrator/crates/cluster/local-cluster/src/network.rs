@@ -11,7 +11,6 @@
 //! its default route. The routes on the right let it reach pods and ClusterIPs. The machines have
 //! only IPv4, so with dual stack the host reaches no IPv6 address of the cluster.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -60,7 +59,7 @@ impl Network {
     }
 
     /// Repairs the bridge and the firewall's rules whenever the host changes them.
-    pub(crate) async fn maintain(&self) -> Infallible {
+    pub(crate) async fn maintain(&self) -> ! {
         let table = async {
             loop {
                 tokio::time::sleep(TABLE_CHECK).await;

@@ -1,7 +1,6 @@
 //! Passes connections to servers that listen on a loopback: from the machines to the host's name
 //! server, such as systemd-resolved's 127.0.0.53, and from the host to a master's store.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -22,7 +21,7 @@ const STORE_PORT: u16 = 2379;
 const IN_FLIGHT_MAX: usize = 256;
 
 /// Answers the machines' queries at `gateway`, if they cannot ask the host's name server.
-pub(crate) async fn name_server(gateway: IpAddr) -> Infallible {
+pub(crate) async fn name_server(gateway: IpAddr) -> ! {
     let host = resolv_conf::read(Path::new("/etc/resolv.conf"));
     let server = host.addresses().first().copied().filter(|_| network::has_local_resolver(&host));
     let address = (gateway, DNS_PORT);
@@ -57,7 +56,7 @@ pub(crate) fn store_address(record: &Record) -> Option<(&str, SocketAddr)> {
 }
 
 /// Passes each connection to the store of the first master that runs. TLS ends at the store.
-pub(crate) async fn store(listener: &TcpListener, data_dir: &Path) -> Infallible {
+pub(crate) async fn store(listener: &TcpListener, data_dir: &Path) -> ! {
     accept::serve(listener, IN_FLIGHT_MAX, |client, _| to_store(client, data_dir.to_owned())).await
 }
 

@@ -5,7 +5,6 @@
 //! left so until `machine start`, so that one can watch the cluster do without it.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -143,7 +142,7 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Starts `up` on the machines, and watches them.
-    async fn serve(&self, progress: &Progress) -> anyhow::Result<Infallible> {
+    async fn serve(&self, progress: &Progress) -> anyhow::Result<!> {
         let machines = self.layout.machines();
         // Machines that an earlier process has left running get this start's flags too.
         started::terminate(&machines).await?;

@@ -3,7 +3,6 @@
 //! Only a child can enter a pid namespace. So the process that the user has started stays as its
 //! parent and stands in for it: it passes signals on, and neither outlives the other.
 
-use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
@@ -50,7 +49,7 @@ impl Purpose {
 }
 
 /// Replaces this process by one that runs `words` inside. The first word is the program's name.
-pub fn enter(data_dir: &Path, purpose: Purpose, words: &[OsString]) -> anyhow::Result<Infallible> {
+pub fn enter(data_dir: &Path, purpose: Purpose, words: &[OsString]) -> anyhow::Result<!> {
     let error = launch::role(purpose.role(), &host::absolute(data_dir)?).args(words).exec();
     Err(error).context("cannot start this program again")
 }

@@ -1,7 +1,6 @@
 //! The way in: ports of the host whose connections the holder passes to the node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -23,7 +22,7 @@ pub(crate) struct Published {
 
 struct Listening {
     address: SocketAddr,
-    task: JoinSet<Infallible>,
+    task: JoinSet<!>,
 }
 
 impl Published {
@@ -63,7 +62,7 @@ impl Published {
     }
 }
 
-async fn serve(listener: TcpListener, networks: Arc<Networks>, to: SocketAddr) -> Infallible {
+async fn serve(listener: TcpListener, networks: Arc<Networks>, to: SocketAddr) -> ! {
     let pass = move |client: TcpStream, _: SocketAddr| pass_in(client, Arc::clone(&networks), to);
     base::accept::serve(&listener, CONNECTIONS_MAX, pass).await
 }

@@ -4,7 +4,6 @@
 //!
 //! A redirect in the node's own namespace would hide the destination from NetworkPolicies.
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -70,7 +69,7 @@ impl Router {
         Ok(Self { connections, queries: UdpSocket::from_std(queries)? })
     }
 
-    pub(crate) async fn run(&self, data_dir: &Path) -> Infallible {
+    pub(crate) async fn run(&self, data_dir: &Path) -> ! {
         let pass = |client: TcpStream, _: SocketAddr| pass_out(client, data_dir.to_owned());
         tokio::select! {
             never = base::accept::serve(&self.connections, CONNECTIONS_MAX, pass) => never,

@@ -1,7 +1,6 @@
 //! Puts the cluster's profile and settings of admission into effect: what a master does about them
 //! at its start, and how a component that runs alone follows them.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
@@ -89,7 +88,7 @@ pub(crate) async fn follow(stage: &Stage, registry: &Registry) -> anyhow::Result
     Ok(security)
 }
 
-async fn keep_following(registry: Registry, stop: CancellationToken) -> Result<(), Infallible> {
+async fn keep_following(registry: Registry, stop: CancellationToken) -> Result<(), !> {
     while let Some(followed) = stop.run_until_cancelled(apply_until_changed(&registry)).await {
         if let Err(error) = followed {
             logging::warn!(%error, "cannot follow the cluster's settings of admission");

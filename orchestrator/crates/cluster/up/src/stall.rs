@@ -1,6 +1,5 @@
 //! Says why a start takes long. The cluster stays up meanwhile, so that the cause can be mended.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const INTERVALS_UNTIL_STARTED: u32 = 6;
 
 /// Prints the log's latest warning at intervals, if it is a new one.
-pub(crate) async fn report(log: &Path) -> Infallible {
+pub(crate) async fn report(log: &Path) -> ! {
     _ = logging::take_last_warning(); // It is from before this start.
     let mut cause = "still starting".to_owned();
     let mut printed = String::new();

@@ -8,7 +8,6 @@
 //! On shutdown the listeners close, connections finish their running requests, and those that
 //! remain after [`GRACE`] are aborted.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -235,7 +234,7 @@ async fn serve<H: Handler>(
                 Ok(permit) => (handler.handle(peer, request).await, permit),
                 Err(full) => (respond::error(&full, Encoding::JSON), None),
             };
-            Ok::<_, Infallible>(response.map(|body| Guarded { body, _guards: (running, permit) }))
+            Ok::<_, !>(response.map(|body| Guarded { body, _guards: (running, permit) }))
         })
     });
 
@@ -328,7 +327,7 @@ fn builder(executor: StreamExecutor, streams: u32) -> auto::Builder<StreamExecut
 mod tests {
     use http_body_util::{BodyExt as _, Empty};
     use hyper_util::rt::TokioExecutor;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
+    use tokio::io::{DuplexStream, duplex};
 
     use super::super::identity::ClientCert;
     use super::*;

@@ -30,7 +30,6 @@ mod zone;
 #[cfg(test)]
 mod tests;
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -90,7 +89,7 @@ pub async fn publish(
     context: Context,
     config: Config,
     server: Option<SocketAddr>,
-) -> Result<(), Infallible> {
+) -> Result<(), !> {
     let api = context.api(COMPONENT);
     let work = async || {
         let services = context.caches.get();
@@ -154,7 +153,7 @@ pub async fn run(
     config: Config,
     listener: Listener,
     stop: CancellationToken,
-) -> Result<(), Infallible> {
+) -> Result<(), !> {
     let Listener { domain, sockets, .. } = listener;
     let objects = Caches::of(&context);
     let own = [config.service, config.listen];

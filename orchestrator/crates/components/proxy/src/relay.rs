@@ -5,7 +5,6 @@
 //! outside the cluster can send from there, so the master believes the header.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -41,7 +40,7 @@ pub(super) struct Master {
 #[derive(Default)]
 pub(super) struct Relays {
     by_port: BTreeMap<u16, (watch::Sender<Masters>, AbortHandle)>,
-    tasks: JoinSet<Infallible>,
+    tasks: JoinSet<!>,
 }
 
 impl Relays {
@@ -85,7 +84,7 @@ fn configure(socket: &impl AsFd) -> nix::Result<()> {
     setsockopt(socket, sockopt::TcpKeepIdle, &KEEP_ALIVE_S)
 }
 
-async fn serve(listener: TcpListener, masters: watch::Receiver<Masters>) -> Infallible {
+async fn serve(listener: TcpListener, masters: watch::Receiver<Masters>) -> ! {
     let mut turn = 0_usize;
     base::accept::serve(&listener, CONNECTIONS_MAX, |client, source| {
         let Masters { mut ready, others } = masters.borrow().clone();

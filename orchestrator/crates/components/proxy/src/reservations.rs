@@ -6,7 +6,6 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -206,7 +205,7 @@ pub(super) async fn report(
     nodes: Cache<Node>,
     key: Key,
     mut results: watch::Receiver<ReservedPorts>,
-) -> Infallible {
+) -> ! {
     while results.changed().await.is_ok() {
         let ports = results.borrow_and_update().clone();
         if nodes.get(&key).is_none_or(|node| ReservedPorts::of(&node) == ports) {

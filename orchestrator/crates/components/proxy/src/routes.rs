@@ -7,7 +7,6 @@
 //!
 //! A route's metric identifies its cluster on this machine.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -34,7 +33,7 @@ pub(super) async fn maintain(
     service: IpRanges,
     mut added: watch::Receiver<AddedRanges>,
     metric: u32,
-) -> io::Result<Infallible> {
+) -> io::Result<!> {
     let mut monitor = RouteMonitor::open(service.families())?;
     // The ranges that may have a route, also from an attempt that failed halfway.
     let mut routed = Vec::new();
@@ -62,12 +61,12 @@ pub(super) async fn update(wanted: &[IpRange], stale: &[IpRange], metric: u32) -
     let (connection, handle, _) = rtnetlink::new_connection()?;
     let requests = async {
         for range in wanted {
-            let request = handle.route().add(route(*range, metric)?).replace();
+            let request = handle.route().replace(route(*range, metric));
             request.execute().await.map_err(io::Error::other)?;
         }
         for range in stale {
-            match handle.route().del(route(*range, metric)?).execute().await {
-                Err(NetlinkError(error)) if error.raw_code() == -ESRCH => {}
+            match handle.route().del(route(*range, metric)).execute().await {
+                Err(NetlinkError(error)) if error.code == -ESRCH => {}
                 deleted => deleted.map_err(io::Error::other)?,
             }
         }
@@ -77,17 +76,16 @@ pub(super) async fn update(wanted: &[IpRange], stale: &[IpRange], metric: u32) -
     // The requests and the connection that carries them end together.
     tokio::select! {
         result = requests => result,
-        () = connection => Err(io::Error::other("the route socket closed")),
+        _ = connection => Err(io::Error::other("the route socket closed")),
     }
 }
 
-fn route(range: IpRange, metric: u32) -> io::Result<RouteMessage> {
-    let route = RouteMessageBuilder::<IpAddr>::new()
+fn route(range: IpRange, metric: u32) -> RouteMessage {
+    RouteMessageBuilder::<IpAddr>::new_static()
         .destination_prefix(range.network(), range.prefix_length())
-        .map_err(io::Error::other)?
         .output_interface(LOOPBACK_INDEX)
         .scope(RouteScope::Link)
         .protocol(PROTOCOL)
-        .priority(metric);
-    Ok(route.build())
+        .priority(metric)
+        .build()
 }

@@ -4,7 +4,6 @@
 //! and the rules that reject its unused addresses. So nothing waits for the ServiceCIDRs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ pub(super) async fn follow(
     context: &Context,
     configured: Ranges,
     added: &watch::Sender<AddedRanges>,
-) -> Infallible {
+) -> ! {
     let new_reflector = || context.backend().reflector(&SERVICE_CIDR, Scope::All);
     let parse = |record: Record| {
         let object = record.object().and_then(Result::ok);

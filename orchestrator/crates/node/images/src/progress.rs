@@ -1,6 +1,5 @@
 //! The progress of a pull or a push, and its display.
 
-use std::convert::Infallible;
 use std::io::{IsTerminal as _, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -41,9 +40,9 @@ impl Progress {
 
     /// Keeps it in the last line of standard error, if that is a terminal.
     #[doc(hidden)]
-    pub async fn show(&self) -> Infallible {
+    pub async fn show(&self) -> ! {
         if !std::io::stderr().is_terminal() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         loop {
             tokio::time::sleep(TICK).await;

@@ -392,7 +392,8 @@ fn pieces(numbers: &[u64], size: Option<u64>, stored: u64) -> io::Result<Content
     if !numbers.len().is_multiple_of(2) || numbers.len() > 2 * PIECES_MAX {
         return Err(wrong());
     }
-    let pieces: Vec<(u64, u64)> = numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    let pieces: Vec<(u64, u64)> =
+        numbers.as_chunks().0.iter().map(|&[offset, length]| (offset, length)).collect();
     let mut end = 0_u64;
     let mut sum = 0_u64;
     for (offset, length) in &pieces {

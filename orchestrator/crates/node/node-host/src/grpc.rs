@@ -1,7 +1,6 @@
 //! gRPC over Unix sockets, for the kubelet's plugins. Messages pass tonic as bytes, so that it is
 //! compiled once.
 
-use std::convert::Infallible;
 use std::fs::{File, Permissions};
 use std::future::{Ready, ready};
 use std::io;
@@ -146,7 +145,7 @@ fn serve_connection(stream: UnixStream, handler: Handler) -> BoxFuture<'static, 
             Method { path: request.uri().path().to_owned(), handler: Arc::clone(&handler) };
         let mut server =
             tonic::server::Grpc::new(Encoded).max_decoding_message_size(REQUEST_BYTES_MAX);
-        async move { Ok::<_, Infallible>(server.unary(method, request).await) }.boxed()
+        async move { Ok::<_, !>(server.unary(method, request).await) }.boxed()
     });
 
     hyper::server::conn::http2::Builder::new(TokioExecutor::new())

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 
-use futures_util::TryStreamExt as _;
 use rtnetlink::packet_route::link::{
     InfoBridge, InfoData, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
@@ -56,7 +55,7 @@ pub(crate) async fn ensure(
         }
 
         let pods: BTreeSet<String> = pool.holders().iter().map(|uid| host_link(uid)).collect();
-        let links = link::all(&handle).await?;
+        let links = link::all().await?;
         let bridge = links.iter().find(|link| name_of(link) == Some(name));
         let bridge = bridge.ok_or_else(|| kernel(name)(io::ErrorKind::NotFound.into()))?;
         let index = bridge.header.index;
@@ -70,13 +69,14 @@ pub(crate) async fn ensure(
         if has_ipv6 {
             ensure_address(&handle, index, name, LINK_LOCAL.into(), 64).await?;
         }
-        let routes = routes::list(&handle, &links).await?;
+        let routes = routes::list(&links).await?;
         ensure_routes(&handle, index, config, &routes).await?;
 
         // Plug pods back in whose bridge was deleted.
         for port in links.iter().filter(|link| controller(link).is_none()) {
             if let Some(name) = name_of(port).filter(|name| pods.contains(*name)) {
-                let plug = LinkUnspec::new_with_index(port.header.index).controller(index).build();
+                let plug =
+                    LinkUnspec::new_with_ifindex(port.header.index).controller(index).build();
                 handle.link().set(plug).execute().await.map_err(failed(name))?;
                 link::set_hairpin(&handle, port.header.index, name).await?;
             }
@@ -86,7 +86,7 @@ pub(crate) async fn ensure(
         // of those that run.
         let ports = links.iter().filter(|link| controller(link) == Some(index));
         let mtu = match (ports.filter_map(mtu_of).min(), mesh) {
-            (None, Some(mesh)) => mesh::pod_mtu(&handle, mesh, name, &routes, &links).await?,
+            (None, Some(mesh)) => mesh::pod_mtu(mesh, name, &routes, &links).await?,
             (running, _) => running,
         };
         let uplinks = families.iter().filter_map(|family| uplink_mtu(family, &routes, &links));
@@ -123,7 +123,7 @@ async fn configure(
     let owner = LinkAttribute::IfAlias(alias(&config.owner).to_owned());
     let is_named = config.owner.is_empty() || bridge.attributes.contains(&owner);
     if !is_named || !bridge.header.flags.contains(LinkFlags::Up) {
-        let up = LinkUnspec::new_with_index(bridge.header.index).up().append_extra_attribute(owner);
+        let up = LinkUnspec::new_with_ifindex(bridge.header.index).up().append_attribute(owner);
         handle.link().set(up.build()).execute().await.map_err(failed(name))?;
     }
 
@@ -163,8 +163,8 @@ pub(crate) async fn ensure_address(
     address: IpAddr,
     prefix_length: u8,
 ) -> Result<(), NetworkError> {
-    let present = handle.address().get().set_link_index_filter(index).execute();
-    let present: Vec<_> = present.try_collect().await.map_err(failed(name))?;
+    let mut present = link::addresses().await?;
+    present.retain(|message| message.header.index == index);
     let mut of_length = present.iter().filter(|message| message.header.prefix_len == prefix_length);
     if of_length.any(|message| link::has_address(message, address)) {
         return Ok(());

@@ -449,7 +449,7 @@ pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
     mesh::remove_devices(bridge).await?;
     mesh::cluster_set::remove(bridge).await?;
 
-    let links = link::with_netlink(async |handle| link::all(&handle).await).await?;
+    let links = link::all().await?;
     // The last cluster turns forwarding off.
     let is_last = !links.iter().filter_map(link::name_of).any(bridge::is_cluster_bridge);
     let links = if is_last { bridge::host_links(&links) } else { Vec::new() };

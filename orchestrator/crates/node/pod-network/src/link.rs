@@ -10,7 +10,7 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt as _, Stream, TryStreamExt as _};
 use nix::sched::{CloneFlags, setns};
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkMessage};
@@ -19,13 +19,19 @@ use rtnetlink::{Handle, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth
 use super::{NetworkError, SHARED_BRIDGE, kernel, recovery, routes, sysctl};
 use object_model::{HasFamily, IpRanges, Ips};
 
+/// A dump fails if this many attempts in a row are interrupted.
+const DUMP_ATTEMPTS: usize = 50;
+
 /// Runs `operation` with a netlink connection of its own.
 pub(super) async fn with_netlink<T, F: Future<Output = Result<T, NetworkError>>>(
     operation: impl FnOnce(Handle) -> F,
 ) -> Result<T, NetworkError> {
     let (connection, handle, _messages) = new_connection().map_err(kernel("netlink"))?;
     tokio::select! {
-        () = connection => Err(kernel("netlink")(io::ErrorKind::ConnectionAborted.into())),
+        ended = connection => Err(kernel("netlink")(match ended {
+            Ok(()) => io::ErrorKind::ConnectionAborted.into(),
+            Err(error) => io::Error::other(error),
+        })),
         outcome = operation(handle) => outcome,
     }
 }
@@ -47,7 +53,7 @@ pub(super) fn is(error: &rtnetlink::Error, errno: nix::Error) -> bool {
 }
 
 pub(super) async fn index_of(handle: &Handle, name: &str) -> Result<Option<u32>, NetworkError> {
-    let mut links = handle.link().get().match_name(name.to_owned()).execute();
+    let mut links = handle.link().dump().match_name(name).execute();
     match links.try_next().await {
         Ok(link) => Ok(link.map(|link| link.header.index)),
         Err(error) if is(&error, nix::Error::ENODEV) => Ok(None),
@@ -55,8 +61,28 @@ pub(super) async fn index_of(handle: &Handle, name: &str) -> Result<Option<u32>,
     }
 }
 
-pub(super) async fn all(handle: &Handle) -> Result<Vec<LinkMessage>, NetworkError> {
-    handle.link().get().execute().try_collect().await.map_err(failed("links"))
+/// Collects a dump, and begins again if a change interrupts it. Each attempt has its own socket,
+/// because the kernel refuses a dump beside the unread rest of another.
+pub(super) async fn dump<T, S: Stream<Item = Result<T, rtnetlink::Error>>>(
+    context: &str,
+    request: impl Fn(Handle) -> S,
+) -> Result<Vec<T>, NetworkError> {
+    for _ in 0..DUMP_ATTEMPTS {
+        match with_netlink(|handle| request(handle).try_collect().map(Ok)).await? {
+            Err(rtnetlink::Error::IncompleteDump) => {}
+            collected => return collected.map_err(failed(context)),
+        }
+    }
+    Err(failed(context)(rtnetlink::Error::IncompleteDump))
+}
+
+pub(super) async fn all() -> Result<Vec<LinkMessage>, NetworkError> {
+    dump("links", |handle| handle.link().dump().execute()).await
+}
+
+/// The addresses of all links.
+pub(super) async fn addresses() -> Result<Vec<AddressMessage>, NetworkError> {
+    dump("addresses", |handle| handle.address().dump().execute()).await
 }
 
 /// The name of the node's end of a pod's veth pair: short, and derivable from the uid alone.
@@ -105,8 +131,8 @@ pub(super) async fn add_address(
     address: IpAddr,
     prefix_length: u8,
 ) -> Result<(), NetworkError> {
-    let mut request = handle.address().add(index, address, prefix_length).replace();
-    request.message_mut().header.flags.set(AddressHeaderFlags::Nodad, address.is_ipv6());
+    let mut request = handle.address().replace_ip(index, address, prefix_length);
+    request.message_mut().header.flags.set(AddressHeaderFlags::NoDad, address.is_ipv6());
     request.execute().await.map_err(failed(format!("{name}: address {address}")))
 }
 
@@ -128,12 +154,12 @@ pub(super) async fn connect(
         }
 
         let inside = LinkMessageBuilder::<LinkUnspec>::new()
-            .name("eth0".to_owned())
+            .name("eth0")
             .mtu(mtu)
-            .append_extra_attribute(LinkAttribute::NetNsFd(netns.as_raw_fd()))
+            .append_attribute(LinkAttribute::NetNsFd(netns.as_raw_fd()))
             .build();
         let pair = LinkMessageBuilder::<LinkVeth>::new(&name, "eth0")
-            .set_info_data(InfoData::Veth(InfoVeth::Peer(inside)))
+            .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(inside)]))
             .controller(bridge)
             .mtu(mtu)
             .up()
@@ -181,7 +207,7 @@ pub(super) async fn configure(
                 .await?
                 .ok_or_else(|| kernel("eth0")(io::ErrorKind::NotFound.into()))?;
             let mac = hardware_address(addresses.primary());
-            let link = LinkUnspec::new_with_index(index).address(mac).up().build();
+            let link = LinkUnspec::new_with_ifindex(index).address(mac).up().build();
             handle.link().set(link).execute().await.map_err(failed("eth0"))?;
 
             for (address, range) in addresses.iter().zip(ranges.iter()) {
@@ -190,7 +216,7 @@ pub(super) async fn configure(
             for gateway in gateways.iter() {
                 let mut route = routes::of_family(gateway.family()).output_interface(index).build();
                 route.attributes.push(routes::gateway(gateway));
-                let added = handle.route().add(route).replace().execute().await;
+                let added = handle.route().replace(route).execute().await;
                 added.map_err(failed(format!("default route by {gateway}")))?;
             }
             Ok(())
@@ -207,7 +233,7 @@ pub(super) async fn start_loopback(netns: OwnedFd) -> Result<(), NetworkError> {
 
 async fn set_loopback_up(handle: &Handle) -> Result<(), NetworkError> {
     // Loopback is the first link of every namespace.
-    let lo = LinkUnspec::new_with_index(1).up().build();
+    let lo = LinkUnspec::new_with_ifindex(1).up().build();
     handle.link().set(lo).execute().await.map_err(failed("lo"))
 }
 
@@ -254,7 +280,7 @@ pub(super) async fn disconnect(uid: &str) -> Result<(), NetworkError> {
 pub(super) async fn remove_bridge(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
     with_netlink(async |handle| {
         let Some(index) = index_of(&handle, bridge).await? else { return Ok(()) };
-        let links = all(&handle).await?;
+        let links = all().await?;
         let own: BTreeSet<String> = uids.iter().map(|uid| host_link(uid)).collect();
 
         let mut others = Vec::new();
@@ -279,7 +305,7 @@ pub(super) async fn remove_bridge(bridge: &str, uids: &[String]) -> Result<(), N
 }
 
 pub(super) async fn delete(handle: &Handle, index: u32, context: &str) -> Result<(), NetworkError> {
-    match handle.link().del(index).execute().await {
+    match handle.link().del_ifindex(index).execute().await {
         Err(error) if !is(&error, nix::Error::ENODEV) => Err(failed(context)(error)),
         _ => Ok(()),
     }

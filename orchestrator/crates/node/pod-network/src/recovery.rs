@@ -28,7 +28,7 @@ pub(crate) async fn open_pool(config: &NetworkConfig, path: &Path) -> Result<Poo
 
     link::with_netlink(async |handle| {
         let bridge = link::index_of(&handle, &config.bridge).await?.map(LinkAttribute::Controller);
-        let mut links = link::all(&handle).await?;
+        let mut links = link::all().await?;
         links.retain(|link| name_of(link).is_some_and(is_host_link));
 
         // Earlier releases set no alias.
@@ -67,7 +67,7 @@ pub(crate) async fn set_holder(
     address: Ips,
 ) -> Result<(), NetworkError> {
     let alias = LinkAttribute::IfAlias(format!("{address} {uid}"));
-    let change = LinkUnspec::new_with_index(index).append_extra_attribute(alias).build();
+    let change = LinkUnspec::new_with_ifindex(index).append_attribute(alias).build();
     match handle.link().set(change).execute().await {
         Err(error) if link::is(&error, nix::Error::ENODEV) => Ok(()),
         outcome => outcome.map_err(link::failed(host_link(uid))),

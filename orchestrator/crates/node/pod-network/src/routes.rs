@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 
-use futures_util::TryStreamExt;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use rtnetlink::packet_route::route::{
@@ -27,21 +26,23 @@ pub struct Route {
     pub metric: u32,
 }
 
-/// Begins a default route, or a request for all routes of the family.
-pub(super) fn of_family(family: IpFamily) -> RouteMessageBuilder<IpAddr> {
-    let mut route = RouteMessageBuilder::<IpAddr>::new();
-    route.get_mut().header.address_family = match family {
+fn address_family(family: IpFamily) -> AddressFamily {
+    match family {
         IpFamily::V4 => AddressFamily::Inet,
         IpFamily::V6 => AddressFamily::Inet6,
-    };
+    }
+}
+
+/// Begins a default route.
+pub(super) fn of_family(family: IpFamily) -> RouteMessageBuilder<IpAddr> {
+    let mut route = RouteMessageBuilder::<IpAddr>::new_static();
+    route.get_mut().header.address_family = address_family(family);
     route
 }
 
 /// Begins a route to a range.
 pub(super) fn to(range: IpRange) -> RouteMessageBuilder<IpAddr> {
-    let route =
-        of_family(range.family()).destination_prefix(range.network(), range.prefix_length());
-    route.expect("a range's prefix fits its family")
+    of_family(range.family()).destination_prefix(range.network(), range.prefix_length())
 }
 
 /// A route's next hop, which must be of the route's family.
@@ -74,7 +75,7 @@ pub(super) async fn refuse_as(
         .protocol(protocol)
         .priority(metric)
         .build();
-    let added = handle.route().add(route).replace().execute().await;
+    let added = handle.route().replace(route).execute().await;
     added.map_err(failed(format!("unreachable route {range}")))
 }
 
@@ -90,7 +91,7 @@ pub async fn route_via(range: IpRange, via: IpAddr, metric: u32) -> Result<(), N
     let mut route = to(range).priority(metric).build();
     route.attributes.push(gateway(via));
     with_netlink(async |handle| {
-        let added = handle.route().add(route).replace().execute().await;
+        let added = handle.route().replace(route).execute().await;
         added.map_err(failed(format!("route {range} via {via}")))
     })
     .await
@@ -109,18 +110,14 @@ pub async fn remove_route_via(range: IpRange, metric: u32) -> Result<(), Network
 
 /// The routes of the main table, but for those to other members of a federation.
 pub(super) async fn all() -> Result<Vec<Route>, NetworkError> {
-    with_netlink(async |handle| {
-        let links = link::all(&handle).await?;
-        let routes = list(&handle, &links).await?.into_iter();
-        Ok(routes.filter(|(route, _)| !leads_to_cluster(route)).map(|(_, read)| read).collect())
-    })
-    .await
+    let routes = list(&link::all().await?).await?.into_iter();
+    Ok(routes.filter(|(route, _)| !leads_to_cluster(route)).map(|(_, read)| read).collect())
 }
 
 /// Removes the routes that `own` picks.
 pub(super) async fn remove(own: impl Fn(&Route) -> bool) -> Result<(), NetworkError> {
     with_netlink(async |handle| {
-        let routes = list(&handle, &link::all(&handle).await?).await?;
+        let routes = list(&link::all().await?).await?;
         for (route, read) in routes.into_iter().filter(|(_, read)| own(read)) {
             match handle.route().del(route).execute().await {
                 Err(error) if !is(&error, nix::Error::ESRCH) => {
@@ -135,7 +132,6 @@ pub(super) async fn remove(own: impl Fn(&Route) -> bool) -> Result<(), NetworkEr
 }
 
 pub(super) async fn list(
-    handle: &Handle,
     links: &[LinkMessage],
 ) -> Result<Vec<(RouteMessage, Route)>, NetworkError> {
     let mut routes = Vec::new();
@@ -144,8 +140,9 @@ pub(super) async fn list(
         if family == IpFamily::V6 && sysctl::get("ipv6/conf/all/forwarding").is_none() {
             continue;
         }
-        let mut dump = handle.route().get(of_family(family).build()).execute();
-        while let Some(message) = dump.try_next().await.map_err(failed("routes"))? {
+        let request =
+            |handle: Handle| handle.route().dump().match_family(address_family(family)).execute();
+        for message in link::dump("routes", request).await? {
             routes.extend(read(family, &message, links).map(|route| (message, route)));
         }
     }

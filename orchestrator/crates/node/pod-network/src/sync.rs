@@ -3,7 +3,6 @@
 //! A sync reads what is there and changes only what is wrong, so the notifications of its own
 //! changes cause one more sync and no further one.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,7 +21,7 @@ const RECHECK: Duration = Duration::from_secs(10);
 impl Network {
     /// Repairs the pod network whenever the host's links, routes or firewall change. Never returns.
     #[tasks::boxed]
-    pub async fn maintain(&self) -> Infallible {
+    pub async fn maintain(&self) -> ! {
         let plugins = async {
             match (&self.cni, &self.chain) {
                 (Some(cni), _) => cni.maintain(&self.problem).await,
@@ -36,7 +35,7 @@ impl Network {
         }
     }
 
-    async fn keep_host(&self) -> Infallible {
+    async fn keep_host(&self) -> ! {
         let mut problems = Vec::new();
         loop {
             let Err(error) = self.follow_host(&mut problems).await;
@@ -45,7 +44,7 @@ impl Network {
         }
     }
 
-    async fn follow_host(&self, logged: &mut Vec<String>) -> io::Result<Infallible> {
+    async fn follow_host(&self, logged: &mut Vec<String>) -> io::Result<!> {
         let families = self.config.families();
         let mut monitor = Monitor::open(families)?;
         let mut recheck = interval(RECHECK);

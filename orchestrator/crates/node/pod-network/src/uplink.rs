@@ -23,7 +23,7 @@ pub async fn add(
     let in_router = move |handle: Handle| async move {
         let pair = LinkVeth::new(OF_ROUTER, OF_NODE).build();
         handle.link().add(pair).execute().await.map_err(failed("veth"))?;
-        let far_end = LinkUnspec::new_with_index(index(&handle, OF_NODE).await?);
+        let far_end = LinkUnspec::new_with_ifindex(index(&handle, OF_NODE).await?);
         let moved = far_end.setns_by_fd(peer.as_raw_fd()).build();
         handle.link().set(moved).execute().await.map_err(failed(OF_NODE))?;
         raise(&handle, OF_ROUTER, router_address).await
@@ -31,10 +31,10 @@ pub async fn add(
     in_namespace(router, move || with_netlink(in_router)).await?;
 
     let in_node = move |handle: Handle| async move {
-        let loopback = LinkUnspec::new_with_index(index(&handle, "lo").await?).up().build();
+        let loopback = LinkUnspec::new_with_ifindex(index(&handle, "lo").await?).up().build();
         handle.link().set(loopback).execute().await.map_err(failed("lo"))?;
         raise(&handle, OF_NODE, node_address).await?;
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(router_address).build();
+        let route = RouteMessageBuilder::<Ipv4Addr>::new_static().gateway(router_address).build();
         handle.route().add(route).execute().await.map_err(failed("default route"))
     };
     in_namespace(node, move || with_netlink(in_node)).await
@@ -42,9 +42,14 @@ pub async fn add(
 
 async fn raise(handle: &Handle, name: &str, address: Ipv4Addr) -> Result<(), NetworkError> {
     let index = index(handle, name).await?;
-    let up = LinkUnspec::new_with_index(index).up().build();
+    let up = LinkUnspec::new_with_ifindex(index).up().build();
     handle.link().set(up).execute().await.map_err(failed(name))?;
-    handle.address().add(index, address.into(), PREFIX_LENGTH).execute().await.map_err(failed(name))
+    handle
+        .address()
+        .add_ip(index, address.into(), PREFIX_LENGTH)
+        .execute()
+        .await
+        .map_err(failed(name))
 }
 
 async fn index(handle: &Handle, name: &str) -> Result<u32, NetworkError> {

@@ -158,6 +158,10 @@ fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<V
     binds::move_to_hook(bundle, &mut config)?;
     // The executor makes the terminal.
     config["process"]["terminal"] = false.into();
+    // It also loads the seccomp filter, of which libcontainer would refuse some that runc takes.
+    if let Some(linux) = config["linux"].as_object_mut() {
+        linux.remove("seccomp");
+    }
     std::fs::write(bundle.join("config.json"), serde_json::to_vec(&config)?)?;
     Ok(spec)
 }
@@ -175,7 +179,6 @@ fn streams(process: &Value, size: Option<WindowSize>) -> io::Result<(Io, ChildIo
         return Ok((Io::Terminal(ours), ChildIo::Terminal(theirs, size)));
     }
 
-    // Pipes for all three, because libcontainer reopens /dev/null read-only.
     let (theirs_in, stdin) = pipe2(OFlag::O_CLOEXEC)?;
     let (stdout, theirs_out) = pipe2(OFlag::O_CLOEXEC)?;
     let (stderr, theirs_err) = pipe2(OFlag::O_CLOEXEC)?;

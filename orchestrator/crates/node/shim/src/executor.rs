@@ -8,7 +8,6 @@
 //! same way, because libcontainer gives those no filter of its own.
 
 use std::collections::{HashMap, HashSet};
-use std::convert::Infallible;
 use std::ffi::CString;
 use std::io::Write as _;
 use std::os::unix::net::UnixStream;
@@ -121,7 +120,7 @@ impl PodExecutor {
     }
 
     /// Replaces this process with the program. It returns only if that fails, with the reason.
-    fn run(&self, spec: &Spec) -> Result<Infallible, String> {
+    fn run(&self, spec: &Spec) -> Result<!, String> {
         if let Some((_, capabilities, role)) = self.users.as_deref() {
             // The pod owns the copy, in which the kernel locks all mounts and their `ro`.
             if *role == Role::Init {

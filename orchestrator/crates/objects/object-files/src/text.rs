@@ -68,7 +68,7 @@ pub(crate) fn decode_checked(
 
 fn line_of_damaged_value(text: &str) -> Option<usize> {
     Parser::new_from_str(text).map_while(Result::ok).find_map(|(event, span)| match event {
-        Event::Scalar(value, ..) if value.contains(char::REPLACEMENT_CHARACTER) => {
+        Event::Scalar { value, .. } if value.contains(char::REPLACEMENT_CHARACTER) => {
             Some(span.start.line())
         }
         _ => None,

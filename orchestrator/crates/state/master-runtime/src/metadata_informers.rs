@@ -1,7 +1,6 @@
 //! Metadata-only caches for all served kinds, as kinds are added and removed.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
@@ -59,7 +58,7 @@ impl MetadataInformers {
                         None => stop.cancelled().await,
                     }
                 }
-                Ok::<(), Infallible>(())
+                Ok::<(), !>(())
             }),
         );
         informers

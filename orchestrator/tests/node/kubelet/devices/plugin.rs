@@ -1,7 +1,6 @@
 //! A device plugin that answers as NVIDIA's does, and a client of the pod-resources socket. Their
 //! messages are put together by field numbers, and share nothing with the kubelet's.
 
-use std::convert::Infallible;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -15,7 +14,7 @@ use tokio::task::JoinSet;
 use super::granted::{GPU, user};
 use super::*;
 
-type Frames = stream::BoxStream<'static, Result<Frame<Bytes>, Infallible>>;
+type Frames = stream::BoxStream<'static, Result<Frame<Bytes>, !>>;
 
 fn field(number: u32, value: impl AsRef<[u8]>) -> Vec<u8> {
     let mut bytes = Vec::new();

@@ -299,7 +299,7 @@ impl Commit {
         let mut changes = Changes::default();
         for run in self.runs()? {
             let blocks = self.blocks(run)?;
-            let mut rows = guarded(self.directory(), || Ok(blocks.range::<&[u8]>(..)?))?;
+            let mut rows = guarded(self.directory(), || Ok(blocks.iter()?))?;
             while let Some((key, block)) = guarded(self.directory(), || {
                 let row = rows.next().transpose()?;
                 Ok(row.map(|(key, block)| (key.value().to_vec(), block.value().to_vec())))
@@ -340,8 +340,8 @@ pub(super) fn guarded<T>(
         }
         Ok(Err(
             error @ (redb::Error::TableDoesNotExist(_)
-            | redb::Error::TableTypeMismatch { .. }
-            | redb::Error::TypeDefinitionChanged { .. }
+            | redb::Error::TableTypeMismatch(_)
+            | redb::Error::TypeDefinitionChanged(_)
             | redb::Error::TableIsMultimap(_)),
         )) => error.to_string(),
         Ok(Err(error)) => return Err(Fault::Database(Arc::new(error))),
@@ -363,34 +363,34 @@ impl std::fmt::Debug for Backend {
 }
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         let bytes = self.file.size()?;
         self.bytes.store(bytes, Ordering::Relaxed);
         Ok(bytes)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         step();
         if self.file.read_at(offset, out)? < out.len() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         Ok(())
     }
 
-    fn set_len(&self, bytes: u64) -> io::Result<()> {
+    fn set_len(&self, bytes: u64) -> Result<(), BackendError> {
         step();
         self.file.set_size(bytes)?;
         self.bytes.store(bytes, Ordering::Relaxed);
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.directory.sync(&*self.file)
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.directory.sync(&*self.file)?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         step();
-        self.file.write_at(offset, data)
+        Ok(self.file.write_at(offset, data)?)
     }
 
     fn try_lock_range(&self, _: Bound<u64>, _: Bound<u64>) -> Result<bool, BackendError> {

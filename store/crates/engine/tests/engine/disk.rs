@@ -1,7 +1,6 @@
 //! The log's disk in memory, which loses power and breaks, and the database on it laid open.
 
 use std::{
-    io,
     ops::Bound,
     sync::{Arc, Mutex},
 };
@@ -36,26 +35,26 @@ impl std::fmt::Debug for Image {
 }
 
 impl StorageBackend for Image {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.lock().unwrap().len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let offset = usize::try_from(offset).unwrap();
         out.copy_from_slice(&self.0.lock().unwrap()[offset..offset + out.len()]);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.0.lock().unwrap().resize(usize::try_from(len).unwrap(), 0);
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let offset = usize::try_from(offset).unwrap();
         self.0.lock().unwrap()[offset..offset + data.len()].copy_from_slice(data);
         Ok(())

@@ -54,9 +54,10 @@ impl Keys {
         // `jsonwebtoken::decode`, which also validates the claims, takes no other provider.
         install_default();
         if algorithm.family() == AlgorithmFamily::Hmac {
-            let secret = private.filter(|secret| !secret.is_empty()).ok_or(KeyError::Missing)?;
-            let sign = Some(EncodingKey::from_secret(secret));
-            return Ok(Self { sign, verify: DecodingKey::from_secret(secret) });
+            let secret = private.unwrap_or_default();
+            // Only an empty secret is refused.
+            let sign = EncodingKey::from_secret(secret).map_err(|_| KeyError::Missing)?;
+            return Ok(Self { sign: Some(sign), verify: decoding(algorithm.family(), secret)? });
         }
         let [private, public] =
             [private, public].map(|pem| Some(base::text::to_utf8(pem?.to_vec())));
@@ -69,7 +70,7 @@ impl Keys {
             (Some(pair), Some(public)) if pair.public == public => (Some(pair.sign), public),
             (Some(_), Some(_)) => return Err(KeyError::Mismatch),
         };
-        let keys = Self { sign, verify: decoding(algorithm.family(), &public) };
+        let keys = Self { sign, verify: decoding(algorithm.family(), &public)? };
         keys.self_test(algorithm, &public)?;
         Ok(keys)
     }
@@ -95,13 +96,13 @@ impl Keys {
     }
 }
 
-fn decoding(family: AlgorithmFamily, public: &[u8]) -> DecodingKey {
-    match family {
-        AlgorithmFamily::Hmac => DecodingKey::from_secret(public),
+fn decoding(family: AlgorithmFamily, public: &[u8]) -> Result<DecodingKey, KeyError> {
+    Ok(match family {
+        AlgorithmFamily::Hmac => DecodingKey::from_secret(public).map_err(|_| KeyError::Missing)?,
         AlgorithmFamily::Rsa => DecodingKey::from_rsa_der(public),
         AlgorithmFamily::Ec => DecodingKey::from_ec_der(public),
         AlgorithmFamily::Ed => DecodingKey::from_ed_der(public),
-    }
+    })
 }
 
 /// A private key, and the public one that belongs to it, in the forms that `ring` takes.

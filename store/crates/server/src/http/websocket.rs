@@ -6,7 +6,6 @@
 //!
 //! Each direction buffers one message. A client that does not read is not read from.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -175,7 +174,7 @@ impl WebSocket {
                 () = grace_period(&self.router.member().stopping) => return Body::empty(),
             }
         }
-        let frames = requests.map(Frame::data).map(Ok::<_, Infallible>);
+        let frames = requests.map(Frame::data).map(Ok::<_, !>);
         let mut request = Request::new(Body::new(StreamBody::new(frames)));
         *request.method_mut() = Method::POST;
         request.extensions_mut().insert(OverWebSocket);

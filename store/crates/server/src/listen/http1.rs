@@ -3,7 +3,6 @@
 //! HTTP/1 has no GOAWAY, so closing an idle connection loses a request that is on its way. A
 //! stopping member therefore waits for a grace period, and answers with `Connection: close`.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::OnceLock;
@@ -59,7 +58,7 @@ async fn serve_requests(
                 let close = HeaderValue::from_static("close");
                 response.headers_mut().insert(header::CONNECTION, close);
             }
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         })
     });
     let mut builder = hyper::server::conn::http1::Builder::new();

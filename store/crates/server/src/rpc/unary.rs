@@ -8,7 +8,6 @@
 //!
 //! As in grpc-go, a response is compressed only if its request names gzip.
 
-use std::convert::Infallible;
 use std::io::Read as _;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
@@ -218,12 +217,12 @@ enum UnaryBody {
 
 impl http_body::Body for UnaryBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let next = match *self {
             Self::Message(_) => Self::Trailers,
             Self::Trailers | Self::End => Self::End,
@@ -258,12 +257,12 @@ mod tests {
 
     impl http_body::Body for Pieces {
         type Data = Bytes;
-        type Error = Infallible;
+        type Error = !;
 
         fn poll_frame(
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
-        ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
             Poll::Ready(self.0.pop_front().map(|piece| Ok(Frame::data(piece))))
         }
     }

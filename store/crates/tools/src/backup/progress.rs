@@ -4,7 +4,6 @@
 //! A report is sent only if it has changed, and is no change that must be saved. So an idle cluster
 //! stays idle.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -32,7 +31,7 @@ pub(super) async fn during(member: &Member, work: BoxFuture<'_, ()>) {
 
 /// Spreads the knowledge that the cluster is no clone, so that a member which leads soon after its
 /// start need not wait for the silence of the last writer.
-async fn bear_witness(member: &Member) -> Infallible {
+async fn bear_witness(member: &Member) -> ! {
     if !member.is_witness() && !member.tokens().is_empty() && !member.raft.is_sole_voter() {
         while member.raft.propose(Witness::Wanted.command()).await.is_err() {
             sleep(CHECK_INTERVAL).await;
@@ -47,7 +46,7 @@ async fn bear_witness(member: &Member) -> Infallible {
     }
 }
 
-async fn send_reports(member: &Member) -> Infallible {
+async fn send_reports(member: &Member) -> ! {
     let mut pause = CHECK_INTERVAL;
     loop {
         sleep(std::mem::replace(&mut pause, CHECK_INTERVAL)).await;
@@ -74,7 +73,7 @@ async fn send_reports(member: &Member) -> Infallible {
     }
 }
 
-async fn watch(member: &Member) -> Infallible {
+async fn watch(member: &Member) -> ! {
     let monitor = &member.monitor;
     let mut warned: Option<Instant> = None;
     let mut is_settled = false;

@@ -4,7 +4,6 @@
 //! Files go in the reverse order of their writing. Wherever that is interrupted, what is left looks
 //! like a backup that has stopped earlier, and not like a damaged one.
 
-use std::convert::Infallible;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ use store_engine::logging;
 const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
+pub(super) async fn run(writer: &Writer<'_>) -> ! {
     let config = &writer.service.config;
     let interval = (config.retention / 4).max(config.interval).min(INTERVAL_MAX);
     let mut backoff = Backoff::new(RETRY_FIRST.min(interval), interval);

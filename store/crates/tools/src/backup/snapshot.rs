@@ -3,7 +3,6 @@
 //! A view of the store pins memtables, runs and pages of the database. So a part that cannot be
 //! written ends the attempt soon, and the next attempt takes a new view.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use base::backoff::Backoff;
@@ -37,7 +36,7 @@ pub(super) struct Job {
     pub(super) done: oneshot::Sender<Base>,
 }
 
-pub(super) async fn run(writer: &Writer<'_>, mut jobs: mpsc::Receiver<Job>) -> Infallible {
+pub(super) async fn run(writer: &Writer<'_>, mut jobs: mpsc::Receiver<Job>) -> ! {
     let monitor = &writer.service.member.monitor;
     let mut backoff = RETRY;
     while let Some(Job { segment, snapshot, done }) = jobs.recv().await {

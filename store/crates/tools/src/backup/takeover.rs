@@ -4,8 +4,6 @@
 //! token. So after a crash between the two steps the cluster still knows every claim of its own,
 //! while a clone knows none that was made after the cloning.
 
-use std::convert::Infallible;
-
 use base::blocking::run_blocking;
 use bucket::Location;
 
@@ -112,7 +110,7 @@ pub(super) async fn claim(service: &Service<'_>, token: Token) -> Result<Claimed
 
 /// Fails for the rest of this leadership: a clone that tried again would take the timeline as soon
 /// as its original stops.
-async fn refuse(service: &Service<'_>, reason: &str) -> Infallible {
+async fn refuse(service: &Service<'_>, reason: &str) -> ! {
     let error = Error::Local(format!(
         "the timeline cannot be continued, since {reason}; start this member with --backup-url \
          to begin a new one, or with --backup-url none"

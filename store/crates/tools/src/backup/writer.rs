@@ -4,7 +4,6 @@
 //! or old files are deleted. A file whose write fails is written again with the same name and
 //! contents, since the failed attempt may have arrived.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -180,7 +179,7 @@ impl Writer<'_> {
         monitor.attempted(Activity::Heartbeat, self.fence.release().await);
     }
 
-    async fn send_heartbeats(&self) -> Infallible {
+    async fn send_heartbeats(&self) -> ! {
         let Service { member, config, .. } = self.service;
         // The time that a slow bucket takes must not add to the period, or the lease would run out.
         let period = fence::period(config.interval);
@@ -206,7 +205,7 @@ impl Writer<'_> {
         &self,
         mut cursor: Option<Cursor>,
         jobs: mpsc::Sender<snapshot::Job>,
-    ) -> Infallible {
+    ) -> ! {
         let config = &self.service.config;
         let monitor = &self.service.member.monitor;
         let mut owner = None;

@@ -27,8 +27,6 @@ mod sources;
 mod status;
 mod transport;
 
-use std::convert::Infallible;
-
 use master_runtime::Context;
 use sha2::{Digest as _, Sha256};
 
@@ -54,11 +52,7 @@ pub struct Config {
 
 /// Orders and renews certificates while this master is elected, until the context stops.
 #[tasks::boxed]
-pub(crate) async fn run(
-    context: Context,
-    config: Config,
-    owners: Owners,
-) -> Result<(), Infallible> {
+pub(crate) async fn run(context: Context, config: Config, owners: Owners) -> Result<(), !> {
     let lead = |term| {
         let run = Box::pin(controller::run(&context, &config, &owners, term));
         async {

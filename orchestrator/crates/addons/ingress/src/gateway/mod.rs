@@ -18,7 +18,6 @@ mod slices;
 mod sockets;
 mod withdrawal;
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -84,7 +83,7 @@ pub(crate) async fn run(
     config: Config,
     router: Router,
     hold: Hold,
-) -> Result<(), Infallible> {
+) -> Result<(), !> {
     let slices = Slices::new(&context, &config);
     let stop = context.token();
     let mut server = Server::new(&context, &config, router, &slices);

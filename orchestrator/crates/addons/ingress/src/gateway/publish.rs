@@ -1,7 +1,6 @@
 //! What the elected master writes: the default GatewayClass, Services and statuses.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -79,7 +78,7 @@ impl<'a> Publisher<'a> {
         shared: &'a Shared,
         slices: &'a Slices,
         term: CancellationToken,
-    ) -> Result<(), Infallible> {
+    ) -> Result<(), !> {
         let this = Self {
             shared,
             slices,

@@ -2,7 +2,6 @@
 //! one writes them. They are not objects of the API, so no team, quota or webhook can touch them.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -46,7 +45,7 @@ pub(crate) async fn run(context: &Context, owners: &Owners) {
     let election = if is_master { ELECTION } else { STANDALONE_ELECTION };
     let writing = context.lead(election, |term| async move {
         term.run_until_cancelled(Box::pin(write_changes(context, owners, is_master))).await;
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     });
     tokio::select! {
         _ = Box::pin(writing) => {}

@@ -1,6 +1,5 @@
 //! Opens the cluster's timeline in a place, and keeps its heartbeat going.
 
-use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -124,7 +123,7 @@ impl Backups {
 
     /// Writes heartbeats, and passes the timeline or the failure to `observe` after each attempt.
     #[tasks::boxed]
-    pub async fn beat(&self, observe: &(dyn Fn(anyhow::Result<Catalog>) + Sync)) -> Infallible {
+    pub async fn beat(&self, observe: &(dyn Fn(anyhow::Result<Catalog>) + Sync)) -> ! {
         let mut backoff = Backoff::new(RETRY_MIN, HEARTBEAT_INTERVAL);
         let mut last_age = None;
         loop {

@@ -2,7 +2,6 @@
 //! entry, so that an interrupted prune is finished by the next.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -44,7 +43,7 @@ impl Backups {
         &self,
         catalog: &Catalog,
         observe: &(dyn Fn(anyhow::Result<()>) + Sync),
-    ) -> Infallible {
+    ) -> ! {
         let mut backoff = Backoff::new(LOOK_INTERVAL, AUDIT_INTERVAL);
         let mut passes = Passes::default();
         loop {

@@ -1,6 +1,5 @@
 //! Runs the backups that the [`plan`](crate::backup::plan) finds due, side by side.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -42,7 +41,7 @@ struct ImagesState {
 impl Scheduler {
     /// Saves what is due into `catalog`, for as long as it is polled.
     #[tasks::boxed]
-    pub async fn run(&self, backups: &Backups, catalog: &Catalog) -> Infallible {
+    pub async fn run(&self, backups: &Backups, catalog: &Catalog) -> ! {
         *self.planner.lock() = Planner::default();
         let (sender, mut receiver) = mpsc::channel(1);
         let work = async {
@@ -77,12 +76,7 @@ impl Scheduler {
     }
 
     /// Sends the due jobs to `jobs`, pass after pass.
-    async fn plan(
-        &self,
-        backups: &Backups,
-        catalog: &Catalog,
-        jobs: &mpsc::Sender<Job>,
-    ) -> Infallible {
+    async fn plan(&self, backups: &Backups, catalog: &Catalog, jobs: &mpsc::Sender<Job>) -> ! {
         let schedule = backups.policy.volume_schedule.as_ref();
         let mut waiting_snapshot = None;
         loop {

@@ -16,7 +16,6 @@ mod evict;
 mod restored;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,10 +55,7 @@ const RECHECK: Duration = Duration::from_secs(3);
 
 /// Runs until the context's token ends. It stands for election only once there is work.
 #[tasks::boxed]
-pub async fn run(
-    context: Context,
-    backups: watch::Receiver<Option<Sources>>,
-) -> Result<(), Infallible> {
+pub async fn run(context: Context, backups: watch::Receiver<Option<Sources>>) -> Result<(), !> {
     let context = context.separate();
     if context.token().run_until_cancelled(first_work(&context)).await.is_none() {
         return Ok(());

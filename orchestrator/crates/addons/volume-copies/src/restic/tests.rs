@@ -31,7 +31,7 @@ impl Default for Faults {
 impl Faults {
     pub(crate) fn count_write(&self) -> Result<()> {
         let less = |left: usize| left.checked_sub(1);
-        let counted = self.writes_left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, less);
+        let counted = self.writes_left.try_update(Ordering::SeqCst, Ordering::SeqCst, less);
         counted.map(drop).map_err(|_| anyhow::anyhow!("killed"))
     }
 }

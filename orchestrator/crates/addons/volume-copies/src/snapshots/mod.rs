@@ -13,7 +13,6 @@ mod directory;
 mod objects;
 mod plan;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +36,7 @@ const CLASS_RETRY: Duration = Duration::from_secs(10);
 
 /// Runs on the elected master until the context stops.
 #[tasks::boxed]
-pub async fn run(context: Context) -> Result<(), Infallible> {
+pub async fn run(context: Context) -> Result<(), !> {
     let work = |term: CancellationToken| {
         let context = context.separate();
         Box::pin(async move {

@@ -156,12 +156,12 @@ pub fn qualified_name(name: &str) -> Vec<String> {
         [word] => (None, *word),
         [prefix, word] => (Some(*prefix), *word),
         _ => {
-            return vec![format!(
+            return vec![String::from(
                 "a valid label key must consist of alphanumeric characters, '-', '_' or '.', and \
                  must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  \
                  or '123-abc', regex used for validation is \
                  '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix \
-                 and '/' (e.g. 'example.com/MyName')"
+                 and '/' (e.g. 'example.com/MyName')",
             )];
         }
     };

@@ -3,7 +3,6 @@
 //! The first byte of a message is its channel. The two directions run side by side: a command such as
 //! `cat` reads on only while its output is taken.
 
-use std::convert::Infallible;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::pin::pin;
 
@@ -111,7 +110,7 @@ async fn send(
     mut has_stdin: bool,
     tty: bool,
     can_close_stdin: bool,
-) -> Result<Infallible> {
+) -> Result<!> {
     let mut sink = pin!(sink);
     let mut resized = signal(SignalKind::window_change())?;
     let mut pings = tokio::time::interval(PING_INTERVAL);

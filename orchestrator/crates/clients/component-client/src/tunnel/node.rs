@@ -2,7 +2,6 @@
 //! on it.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +46,7 @@ pub async fn run(
     client: crate::Client,
     targets: Targets,
     stop: CancellationToken,
-) -> Result<(), Infallible> {
+) -> Result<(), !> {
     let mut servers = client.servers();
     let node = Arc::new(Node { client, targets });
     // Dropping a guard ends the tunnel.
@@ -146,7 +145,7 @@ impl Node {
         let service = service_fn(move |request| {
             let node = Arc::clone(&self);
             let executor = executor.clone();
-            async move { Ok::<_, Infallible>(node.answer(request, &executor).await) }
+            async move { Ok::<_, !>(node.answer(request, &executor).await) }
         });
         builder.serve_connection(connection, service).await
     }

@@ -1,7 +1,5 @@
 //! What a back end implements.
 
-use std::convert::Infallible;
-
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
@@ -23,7 +21,7 @@ pub type Sink<'a, Item = Record> = &'a mut (dyn FnMut(Item) + Send);
 /// A change to an object.
 pub type Edit<'a> = &'a mut (dyn FnMut(&mut Object) -> Result<(), Status> + Send);
 /// A leader's work for one term, which the token ends.
-pub type Lead<'a> = Box<dyn FnMut(CancellationToken) -> Reply<'a, (), Infallible> + Send + 'a>;
+pub type Lead<'a> = Box<dyn FnMut(CancellationToken) -> Reply<'a, (), !> + Send + 'a>;
 
 /// The store or the API, behind a [`Backend`].
 pub trait Driver: Send + Sync {
@@ -120,7 +118,7 @@ pub trait Driver: Send + Sync {
         identity: Option<&'a str>,
         stop: CancellationToken,
         work: Lead<'a>,
-    ) -> Reply<'a, (), Infallible>;
+    ) -> Reply<'a, (), !>;
 }
 
 /// A running watch.

@@ -3,7 +3,6 @@
 //! The API sends `null` for some unset fields, as Go does, and leaves the type out of a list's
 //! items. Every object is brought back to its stored form here, so nothing above sees the difference.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -197,7 +196,7 @@ impl Driver for Remote {
         identity: Option<&'a str>,
         stop: CancellationToken,
         mut work: Lead<'a>,
-    ) -> Reply<'a, (), Infallible> {
+    ) -> Reply<'a, (), !> {
         if identity.is_none() {
             return work(stop);
         }

@@ -3,7 +3,6 @@
 //! Only this file and the commands of maintenance know our `store` as a crate. Everything else speaks
 //! etcd's API through [`Store`], so it cannot tell the two apart.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -179,8 +178,8 @@ impl Backend {
     }
 
     /// Keeps recording the quota, for `settings` and for a store that is reset or restored.
-    pub async fn follow_quota(&self, data_dir: &Path) -> Infallible {
-        let Some(node) = &self.embedded else { return std::future::pending().await };
+    pub async fn follow_quota(&self, data_dir: &Path) -> ! {
+        let Some(node) = &self.embedded else { std::future::pending().await };
         node.ready().await;
         let mut recorded = None;
         loop {

@@ -4,7 +4,6 @@
 //! ever waits for a key. The store holds only the name of the active one, and each master makes its
 //! key file follow that name, and reports when it has.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
@@ -163,7 +162,7 @@ fn report_key(master: &str) -> String {
 
 /// Makes the key file follow the published name.
 #[tasks::boxed]
-pub async fn follow(store: &Store, data_dir: &Path, master: &str) -> Infallible {
+pub async fn follow(store: &Store, data_dir: &Path, master: &str) -> ! {
     loop {
         match catch_up_and_report(store, data_dir, master).await {
             Ok(revision) => changed(store, &Range::key(ACTIVE_ENCRYPTION_KEY), revision).await,

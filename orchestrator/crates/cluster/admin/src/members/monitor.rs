@@ -2,7 +2,6 @@
 //!
 //! It polls, because etcd's API has no watch for members. The calls stay within this process.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -55,7 +54,7 @@ impl LocalMember {
     }
 
     /// Keeps the member file and the firewall up to date, and warns of a fragile or lost quorum.
-    async fn follow_members(&self, store: &Store) -> Infallible {
+    async fn follow_members(&self, store: &Store) -> ! {
         self.peer_port.opened().await;
         let mut learner = None;
         let mut written = None;

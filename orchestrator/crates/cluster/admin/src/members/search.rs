@@ -4,7 +4,6 @@
 //! the machine's links. Once there is a quorum, each master records its own address (`startup`).
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ impl LocalMember {
     /// Lets other machines find this master, and finds the other masters. One that `is_starting`
     /// searches even if it knows a leader, which it may not reach.
     #[tasks::boxed]
-    pub async fn discover(&self, backend: &Backend, is_starting: bool) -> Infallible {
+    pub async fn discover(&self, backend: &Backend, is_starting: bool) -> ! {
         let store_id = loop {
             match backend.store.status().await {
                 Ok(status) => break status.header.unwrap_or_default().cluster_id,
@@ -42,9 +41,9 @@ impl LocalMember {
         }
     }
 
-    async fn search(&self, backend: &Backend, is_starting: bool) -> Infallible {
+    async fn search(&self, backend: &Backend, is_starting: bool) -> ! {
         self.peer_port.opened().await;
-        let Some(own_url) = self.peer_port.url() else { return std::future::pending().await };
+        let Some(own_url) = self.peer_port.url() else { std::future::pending().await };
 
         let mut has_admitted = false;
         let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);

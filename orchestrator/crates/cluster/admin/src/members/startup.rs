@@ -2,7 +2,6 @@
 //!
 //! [`LocalMember::peering`] comes before the store starts, and [`LocalMember::settle`] after.
 
-use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -153,7 +152,7 @@ impl LocalMember {
     }
 
     /// Asks the other masters for what this member cannot do itself, and says what it waits for.
-    async fn ask_others(&self, store: &Store, is_joining: bool) -> anyhow::Result<Infallible> {
+    async fn ask_others(&self, store: &Store, is_joining: bool) -> anyhow::Result<!> {
         let began = Instant::now();
         let mut backoff = Backoff::new(POLL, POLL_MAX);
         let mut last_printed = String::new();

@@ -1,7 +1,6 @@
 //! How a node finds the masters: it follows the endpoints of the `kubernetes` Service, and keeps
 //! them in its data directory for the next start. When none answers, it searches for them.
 
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -78,7 +77,7 @@ impl Follower<'_> {
         context: &Context,
         known: &watch::Sender<Vec<SocketAddr>>,
         serving: &watch::Sender<Vec<SocketAddr>>,
-    ) -> Infallible {
+    ) -> ! {
         let slices = context.caches.get();
         let key = Key::namespaced("default", "kubernetes");
         let pods = self.membership.settings.cluster_cidr;
@@ -109,7 +108,7 @@ impl Follower<'_> {
         self.client.set_servers(servers(&Membership { masters, ..self.membership.clone() }));
     }
 
-    async fn search(&self, known: &watch::Sender<Vec<SocketAddr>>) -> Infallible {
+    async fn search(&self, known: &watch::Sender<Vec<SocketAddr>>) -> ! {
         let data_dir = &self.config.data_dir;
         let mut was_lost = false;
         loop {

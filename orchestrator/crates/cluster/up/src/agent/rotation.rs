@@ -2,7 +2,6 @@
 //! them, hands them to its running components, and confirms that on its Node. A failure is reported
 //! on its Lease, since a webhook may be refusing all changes of Nodes.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -24,11 +23,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const CANNOT_FOLLOW: &str = "cannot follow the rotation of the keys";
 
 /// Follows the requests on this node's Node.
-pub(super) async fn follow(
-    setup: &NodeSetup<'_>,
-    context: &Context,
-    client: &Client,
-) -> Infallible {
+pub(super) async fn follow(setup: &NodeSetup<'_>, context: &Context, client: &Client) -> ! {
     let key = Key::cluster(&setup.config.node_name);
     let nodes = context.caches.named::<Node>(&key);
     let changed = changes(&nodes);

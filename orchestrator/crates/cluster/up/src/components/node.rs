@@ -304,7 +304,7 @@ pub(crate) fn withdraw_dns(stage: &Stage, context: Context) {
         async move {
             stop.run_until_cancelled(dns::withdraw(&context)).await;
             stop.cancelled().await;
-            Ok::<_, std::convert::Infallible>(())
+            Ok::<_, !>(())
         }
     });
 }

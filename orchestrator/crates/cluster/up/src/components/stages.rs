@@ -7,7 +7,6 @@
 //! | `edge` | proxy, DNS, the shared address, the node's caches | last: they serve pods and clients |
 //! | `node` | kubelet | second if the pods stop, else last |
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use super::Stage;
@@ -174,7 +173,7 @@ fn pause_after_crash(uptime: Duration, store_has_peers: bool) -> Duration {
 }
 
 /// Prints the number of pods still stopping, whenever it changes; never returns.
-async fn show_left(shutdown: &ShutdownHandle, progress: &Progress) -> Infallible {
+async fn show_left(shutdown: &ShutdownHandle, progress: &Progress) -> ! {
     let mut left = shutdown.left();
     loop {
         let count = *left.borrow_and_update();

@@ -5,7 +5,6 @@
 //! itself. So a streak is published well before `status` would show it, and is forgotten if that
 //! write fails too. The cluster is then well as soon as the outage ends.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use serde_json::json;
@@ -42,7 +41,7 @@ pub(crate) fn start(stage: &Stage, machine: &str, destination: Destination) {
         let publishing = Box::pin(keep_publishing(machine.clone(), destination.clone()));
         async move {
             stop.run_until_cancelled(publishing).await;
-            Ok::<(), Infallible>(())
+            Ok::<(), !>(())
         }
     });
 }

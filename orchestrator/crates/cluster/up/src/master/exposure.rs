@@ -1,6 +1,5 @@
 //! The components that open ports of this machine for objects: ingress controller and cloud controller.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -172,7 +171,7 @@ async fn clean_up(
     flags: flags::Exposure,
     ingress: ingress::Config,
     node_ip: Ips,
-) -> Result<(), Infallible> {
+) -> Result<(), !> {
     let attempts = async {
         while let Err(error) = Box::pin(withdraw(&context, flags, &ingress, node_ip)).await {
             tasks::retrying!(

@@ -3,7 +3,6 @@
 //! A cluster is a hub from its first start on, or never. Its store says so, and therefore every
 //! master and every snapshot: no controller ever makes pods from a hub's templates.
 
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -114,11 +113,7 @@ fn shared_network(settings: &Settings) -> Option<PodNetwork> {
     })
 }
 
-async fn run_agent(
-    context: Context,
-    own: OwnApi,
-    network: Option<PodNetwork>,
-) -> Result<(), Infallible> {
+async fn run_agent(context: Context, own: OwnApi, network: Option<PodNetwork>) -> Result<(), !> {
     let namespaces = context.caches.get::<Namespace>();
     let key = Key::cluster(SYSTEM_NAMESPACE);
     let joined = wait_until(&namespaces, || namespaces.get(&key).is_some());
@@ -136,7 +131,7 @@ async fn lead(
     election: &'static str,
     own: OwnApi,
     work: impl Fn(Api) -> BoxFuture<'static, ()>,
-) -> Result<(), Infallible> {
+) -> Result<(), !> {
     let work = &work;
     let term = |term: tokio_util::sync::CancellationToken| {
         let mut own = own.clone();

@@ -1,6 +1,5 @@
 //! A master's part in a [rotation]: it applies each phase, and reports that.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
@@ -25,7 +24,7 @@ pub(super) async fn follow(
     setup: &Setup<'_>,
     backend: &Backend,
     kubeconfig: &KubeconfigEntry,
-) -> Infallible {
+) -> ! {
     let mut follower = Follower { setup, backend, kubeconfig, loaded: None };
     loop {
         match Box::pin(follower.catch_up()).await {

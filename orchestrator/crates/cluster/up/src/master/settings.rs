@@ -12,7 +12,6 @@
 //!
 //! Names and the shared address take effect on every master while it runs ([`Follower`]).
 
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,7 +148,7 @@ impl Follower {
         }
     }
 
-    pub(super) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
+    pub(super) async fn run(self, stop: CancellationToken) -> Result<(), !> {
         while let Some(followed) = stop.run_until_cancelled(self.follow_one_change()).await {
             if let Err(error) = followed {
                 tasks::retrying!("cannot follow the cluster's settings", error, RETRY);

@@ -5,7 +5,6 @@
 //! lifetime, so the kernel removes it from a master that is killed or frozen. A master that has no
 //! quorum or stands down loses the election, and with it the address.
 
-use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::time::Duration;
@@ -14,7 +13,7 @@ use anyhow::Context as _;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType};
-use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, CacheInfo};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressCacheInfo, AddressHeaderFlags};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -45,7 +44,7 @@ pub(super) struct Candidate {
 
 impl Candidate {
     /// Stands for whichever address the settings name.
-    pub(super) async fn run(mut self) -> Result<(), Infallible> {
+    pub(super) async fn run(mut self) -> Result<(), !> {
         while !self.resign.is_cancelled() {
             let vip = self.settings.borrow_and_update().api_vip;
             let mut settings = self.settings.clone();
@@ -119,12 +118,11 @@ fn link_towards(vip: IpAddr) -> Option<String> {
 /// the /32 ensures that, and an IPv6 address is deprecated from the start.
 async fn add(vip: IpAddr, link: &str) -> anyhow::Result<()> {
     let (connection, handle, _) = rtnetlink::new_connection()?;
-    let mut request =
-        handle.address().add(if_nametoindex(link)?, vip, vip.family().bits()).replace();
+    let mut request = handle.address().replace_ip(if_nametoindex(link)?, vip, vip.family().bits());
 
     // `host::addresses` tells it from the machine's own addresses by this label or these flags.
     let message = request.message_mut();
-    let mut lifetime = CacheInfo::default();
+    let mut lifetime = AddressCacheInfo::default();
     lifetime.ifa_valid = LIFETIME_S;
     if vip.is_ipv4() {
         lifetime.ifa_preferred = LIFETIME_S;
@@ -132,12 +130,12 @@ async fn add(vip: IpAddr, link: &str) -> anyhow::Result<()> {
         message.attributes.push(AddressAttribute::Label(label));
     } else {
         // The last holder may still have it, so duplicate address detection would fail.
-        message.header.flags |= AddressHeaderFlags::Nodad;
+        message.header.flags |= AddressHeaderFlags::NoDad;
     }
     message.attributes.push(AddressAttribute::CacheInfo(lifetime));
 
     tokio::select! {
-        () = connection => anyhow::bail!("netlink has closed"),
+        _ = connection => anyhow::bail!("netlink has closed"),
         added = request.execute() => Ok(added?),
     }
 }
@@ -146,10 +144,9 @@ async fn add(vip: IpAddr, link: &str) -> anyhow::Result<()> {
 async fn remove(vip: IpAddr, link: &str) {
     let Ok(index) = if_nametoindex(link) else { return };
     let Ok((connection, handle, _)) = rtnetlink::new_connection() else { return };
-    let address = handle.address().add(index, vip, vip.family().bits()).message_mut().clone();
     tokio::select! {
-        () = connection => {}
-        _ = handle.address().del(address).execute() => {}
+        _ = connection => {}
+        _ = handle.address().del_ip(index, vip, vip.family().bits()).execute() => {}
     }
 }
 

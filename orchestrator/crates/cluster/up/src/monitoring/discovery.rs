@@ -9,7 +9,6 @@
 //! down. A master that is no node stays while its API server runs.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +47,7 @@ pub(super) async fn publish(
     context: Context,
     pods: IpRange,
     absent: Vec<&'static Job>,
-) -> Result<(), Infallible> {
+) -> Result<(), !> {
     let term = async |term: CancellationToken| {
         let (publisher, work) = Publisher::new(&context, pods, absent.clone());
         if term.run_until_cancelled(context.caches.synced()).await.is_some() {
@@ -61,10 +60,7 @@ pub(super) async fn publish(
 }
 
 /// Removes what [`publish`] has made, once. A master that still has the flag makes it again.
-pub(super) async fn withdraw_all(
-    context: Context,
-    absent: Vec<&'static Job>,
-) -> Result<(), Infallible> {
+pub(super) async fn withdraw_all(context: Context, absent: Vec<&'static Job>) -> Result<(), !> {
     let api = context.api(NAME);
     let stop = context.token();
     let all = async {

@@ -3,7 +3,6 @@
 //! Over HTTPS, health is open to all, and the other pages need a service account's token whose roles
 //! allow `get` on their path, as at kube-scheduler. A connection serves one request.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,7 +111,7 @@ impl Server {
         self,
         listener: Arc<TcpListener>,
         stop: CancellationToken,
-    ) -> Result<(), Infallible> {
+    ) -> Result<(), !> {
         let server = Arc::new(self);
         let serving = base::accept::serve(&listener, CONNECTIONS_MAX, |stream, _| {
             tokio::time::timeout(TIMEOUT, Box::pin(Arc::clone(&server).serve(stream)))

@@ -21,7 +21,6 @@ mod tests;
 mod verdict_tests;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 
 use linux::nftables::{Batch, FAMILY_INET, FAMILY_IPV4, Notified, Request, Socket};
 
@@ -54,7 +53,7 @@ pub(super) fn table_name(services: &str) -> String {
 
 /// Enforces the policies until it is dropped. If they are turned off, it only removes the table of
 /// an earlier run.
-pub(super) async fn enforce(context: &Context, config: Config) -> Result<Infallible, KernelError> {
+pub(super) async fn enforce(context: &Context, config: Config) -> Result<!, KernelError> {
     let mut kernel = Kernel { table: table_name(&config.table), socket: None };
     if !config.enforces_policies {
         kernel.remove_table_while(|| true).await;

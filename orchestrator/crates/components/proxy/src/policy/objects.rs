@@ -4,7 +4,6 @@
 //! that a node has to watch.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 
 use parking_lot::Mutex;
@@ -107,11 +106,7 @@ impl Objects {
         }
     }
 
-    pub(super) async fn follow_pods(
-        &self,
-        mut reflector: Reflector,
-        dirty: &DirtySet,
-    ) -> Infallible {
+    pub(super) async fn follow_pods(&self, mut reflector: Reflector, dirty: &DirtySet) -> ! {
         loop {
             self.read_pods(&mut reflector, dirty).await;
         }

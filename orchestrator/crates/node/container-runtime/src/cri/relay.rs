@@ -4,7 +4,6 @@
 //! serves only that image's repository, and only with a password that the runtime gets with the
 //! pull. The runtime then knows the image as `127.0.0.1:PORT/` and its real name.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -84,7 +83,7 @@ impl Relay {
     }
 
     /// Serves the runtime's requests. Dropping the future ends all connections.
-    pub(super) async fn serve(&self) -> Infallible {
+    pub(super) async fn serve(&self) -> ! {
         let handle = |stream, _| serve_connection(Arc::clone(&self.route), stream);
         base::accept::serve(&self.listener, CONNECTIONS_MAX, handle).await
     }

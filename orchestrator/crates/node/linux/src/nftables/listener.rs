@@ -3,7 +3,7 @@
 use std::io;
 
 use nix::errno::Errno;
-use rtnetlink::sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use nix::libc::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, SocketAddr, TokioSocket};
 
 use crate::nftables::nested::*;
@@ -36,9 +36,9 @@ impl Listener {
         Self::open(NETLINK_ROUTE, groups)
     }
 
-    fn open(protocol: isize, groups: u32) -> io::Result<Self> {
-        let mut socket = TokioSocket::new(protocol)?;
-        socket.socket_mut().bind(&SocketAddr::new(0, groups))?;
+    fn open(protocol: i32, groups: u32) -> io::Result<Self> {
+        let socket = TokioSocket::new(protocol)?;
+        socket.socket_ref().bind(&SocketAddr::new(0, groups))?;
         Ok(Self(socket))
     }
 

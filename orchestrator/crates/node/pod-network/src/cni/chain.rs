@@ -6,7 +6,6 @@
 //! node was told to use a folder, it installs the plugin only when a pod mounts that folder, as every
 //! installer does.
 
-use std::convert::Infallible;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -123,7 +122,7 @@ impl Chain {
     }
 
     /// Restores the installation, reports foreign plugins, and repeats the DELs that have failed.
-    pub(crate) async fn maintain(&self) -> Infallible {
+    pub(crate) async fn maintain(&self) -> ! {
         loop {
             self.attachments.retry_released().await;
             sleep(RECHECK).await;

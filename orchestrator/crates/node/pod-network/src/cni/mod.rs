@@ -8,7 +8,6 @@ mod attachment;
 pub(crate) mod chain;
 mod config;
 
-use std::convert::Infallible;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -86,7 +85,7 @@ impl Cni {
     }
 
     /// Keeps `problem` current, and repeats the DELs that have failed. Never returns.
-    pub(crate) async fn maintain(&self, problem: &watch::Sender<Option<String>>) -> Infallible {
+    pub(crate) async fn maintain(&self, problem: &watch::Sender<Option<String>>) -> ! {
         let mut retry = Instant::now();
         loop {
             let now = self.problem();

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-use futures_util::TryStreamExt as _;
 use nix::errno::Errno;
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{
     InfoData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
-use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags};
+use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage};
 use rtnetlink::packet_route::route::{
     RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteType,
 };
-use rtnetlink::{Handle, LinkUnspec, LinkVxlan, NeighbourAddRequest, RouteMessageBuilder};
+use rtnetlink::{Handle, LinkUnspec, LinkVxlan, NeighbourMessageBuilder, RouteMessageBuilder};
 
 use super::{MeshOptions, Peer, Vxlan, cluster_set, wireguard};
 use crate::bridge::{self, DEFAULT_MTU, IPV6_MTU_MIN, mtu_of};
@@ -83,8 +83,8 @@ impl<'a> Links<'a> {
     ) -> Result<u32, NetworkError> {
         let vxlan = if needs_device { self.options.vxlan } else { None };
         with_netlink(async |handle| {
-            let links = link::all(&handle).await?;
-            let routes = routes::list(&handle, &links).await?;
+            let links = link::all().await?;
+            let routes = routes::list(&links).await?;
             let mtu = self.sync_device(&handle, vxlan, &routes, &links).await?;
             self.sync_wireguard(&handle, &links, mtu).await?;
             for (message, route) in routes {
@@ -109,7 +109,7 @@ impl<'a> Links<'a> {
     ) -> Result<u32, NetworkError> {
         let network = self.network;
         let options = self.options;
-        self.underlay = link_with(handle, options.address.primary()).await?;
+        self.underlay = link_with(options.address.primary()).await?;
         let mut mtu = mtu(options, network.config.mtu, self.underlay, routes, links);
         if network.config.cluster_cidr.get(IpFamily::V6).is_some() {
             // A smaller link would lose IPv6, so the outer packets are fragmented instead.
@@ -198,7 +198,7 @@ impl<'a> Links<'a> {
 
         // The MTU comes first, because a link with too small a one has no settings for IPv6.
         if present.and_then(mtu_of) != Some(mtu) {
-            let sized = LinkUnspec::new_with_index(index).mtu(mtu);
+            let sized = LinkUnspec::new_with_ifindex(index).mtu(mtu);
             handle.link().set(sized.build()).execute().await.map_err(failed(name))?;
         }
         sysctl::configure_bridge(name, config.families()).map_err(kernel(name))?;
@@ -211,7 +211,7 @@ impl<'a> Links<'a> {
 
         if !present.is_some_and(|link| link.header.flags.contains(LinkFlags::Up)) {
             let owner = LinkAttribute::IfAlias(alias(&config.owner).to_owned());
-            let up = LinkUnspec::new_with_index(index).up().append_extra_attribute(owner);
+            let up = LinkUnspec::new_with_ifindex(index).up().append_attribute(owner);
             handle.link().set(up.build()).execute().await.map_err(failed(port_context))?;
         }
         Ok(index)
@@ -239,8 +239,8 @@ impl<'a> Links<'a> {
         remote: Option<Vxlan>,
     ) -> Result<(), NetworkError> {
         if let Path::Vxlan(device) = self.path_to(peer) {
-            for entry in entries(handle, device, peer, remote) {
-                let added = entry.replace().execute().await;
+            for entry in entries(device, peer, remote) {
+                let added = handle.neighbour().replace(entry).execute().await;
                 added.map_err(failed(format!("vxlan entry for {}", peer.address.primary())))?;
             }
         }
@@ -289,7 +289,7 @@ impl<'a> Links<'a> {
         let mut route = route.build();
         route.attributes.extend(attributes);
 
-        let write = || handle.route().add(route.clone()).replace().execute();
+        let write = || handle.route().replace(route.clone()).execute();
         match write().await {
             // IPv6 may refuse an `onlink` gateway that the direct route of an earlier run covers.
             Err(error)
@@ -314,8 +314,8 @@ impl<'a> Links<'a> {
 
                 let Some(device) = self.vxlan_device() else { continue };
                 let context = || format!("removing the vxlan entries of {}", peer.pod_cidr);
-                for mut entry in entries(&handle, device, peer, None) {
-                    let deleted = handle.neighbours().del(entry.message_mut().clone());
+                for entry in entries(device, peer, None) {
+                    let deleted = handle.neighbour().del(entry);
                     unless_gone(deleted.execute().await, context)?;
                 }
             }
@@ -346,22 +346,19 @@ enum Path {
 }
 
 /// A peer's forwarding entry, and its neighbour entry of each family.
-fn entries(
-    handle: &Handle,
-    device: u32,
-    peer: &Peer,
-    remote: Option<Vxlan>,
-) -> Vec<NeighbourAddRequest> {
-    let neighbours = handle.neighbours();
+fn entries(device: u32, peer: &Peer, remote: Option<Vxlan>) -> Vec<NeighbourMessage> {
     let mac = hardware_address(peer.gateway().primary());
-    let forwarding = neighbours.add_bridge(device, &mac).flags(NeighbourFlags::Own);
-    let mut forwarding = forwarding.destination(peer.address.primary());
+    let entry = |address| {
+        NeighbourMessageBuilder::new().ifindex(device).destination(address).link_layer_address(&mac)
+    };
+    let forwarding = entry(peer.address.primary()).family(AddressFamily::Bridge);
+    let mut forwarding = forwarding.flags(NeighbourFlags::Own).build();
     if let Some(Vxlan { port, vni }) = remote {
         let settings = [NeighbourAttribute::Port(port), NeighbourAttribute::Vni(vni)];
-        forwarding.message_mut().attributes.extend(settings);
+        forwarding.attributes.extend(settings);
     }
 
-    let neighbour = |gateway| neighbours.add(device, gateway).link_layer_address(&mac);
+    let neighbour = |gateway| entry(gateway).build();
     std::iter::once(forwarding).chain(peer.gateway().iter().map(neighbour)).collect()
 }
 
@@ -396,9 +393,8 @@ fn local_setting(address: IpAddr) -> InfoVxlan {
 }
 
 /// The index of the link that has this address.
-async fn link_with(handle: &Handle, address: IpAddr) -> Result<Option<u32>, NetworkError> {
-    let all = handle.address().get().execute();
-    let all: Vec<_> = all.try_collect().await.map_err(failed("addresses"))?;
+async fn link_with(address: IpAddr) -> Result<Option<u32>, NetworkError> {
+    let all = link::addresses().await?;
     Ok(all.iter().find(|found| link::has_address(found, address)).map(|found| found.header.index))
 }
 
@@ -429,7 +425,6 @@ fn mtu(
 
 /// The MTU for the pods of a node that has peers or expects them; `None` for a node alone.
 pub(crate) async fn pod_mtu(
-    handle: &Handle,
     options: &MeshOptions,
     bridge: &str,
     routes: &[(RouteMessage, Route)],
@@ -440,7 +435,7 @@ pub(crate) async fn pod_mtu(
     if !expects_peers && links.iter().all(|link| name_of(link) != Some(&device)) {
         return Ok(None);
     }
-    Ok(Some(mtu(options, None, link_with(handle, options.address.primary()).await?, routes, links)))
+    Ok(Some(mtu(options, None, link_with(options.address.primary()).await?, routes, links)))
 }
 
 /// Removes the vxlan device and the WireGuard link of a bridge. Not an error if there are none.
@@ -453,7 +448,7 @@ pub(crate) async fn remove_devices(bridge: &str) -> Result<(), NetworkError> {
 pub(super) async fn remove_device(name: &str) -> Result<(), NetworkError> {
     with_netlink(async |handle| {
         // The kernel refuses to look up a name that is too long for a link.
-        match link::all(&handle).await?.iter().find(|link| name_of(link) == Some(name)) {
+        match link::all().await?.iter().find(|link| name_of(link) == Some(name)) {
             Some(device) => link::delete(&handle, device.header.index, name).await,
             None => Ok(()),
         }

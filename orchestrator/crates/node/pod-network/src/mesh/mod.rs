@@ -29,7 +29,6 @@ mod suspects;
 mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -215,9 +214,9 @@ impl Network {
     /// Keeps the routes to `peers`, and removes those of an earlier run to other nodes; so `peers`
     /// must be complete. Never returns.
     #[tasks::boxed]
-    pub async fn connect_peers(&self, options: &MeshOptions, peers: &Peers) -> Infallible {
+    pub async fn connect_peers(&self, options: &MeshOptions, peers: &Peers) -> ! {
         let mut mesh = Mesh::new(self, options, peers);
-        let Some(port) = options.wireguard_port else { return mesh.run().await };
+        let Some(port) = options.wireguard_port else { mesh.run().await };
         tokio::select! {
             never = mesh.run() => never,
             never = wireguard::maintain(&self.config, port, peers) => never,
@@ -266,7 +265,7 @@ impl<'a> Mesh<'a> {
         }
     }
 
-    async fn run(&mut self) -> Infallible {
+    async fn run(&mut self) -> ! {
         loop {
             let Err(error) = Box::pin(self.follow()).await;
             // A new failure is most likely a race with the change that is being repaired.
@@ -278,7 +277,7 @@ impl<'a> Mesh<'a> {
     }
 
     /// Starts from whatever is in the kernel. Returns when the kernel's state is in doubt.
-    async fn follow(&mut self) -> Result<Infallible, NetworkError> {
+    async fn follow(&mut self) -> Result<!, NetworkError> {
         self.take_changes();
         let mut monitor = self.monitor(None)?;
         self.sync(true).await?;

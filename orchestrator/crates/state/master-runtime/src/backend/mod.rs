@@ -5,8 +5,6 @@
 
 mod ranges;
 
-use std::convert::Infallible;
-
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
@@ -163,7 +161,7 @@ impl Driver for Stored {
         identity: Option<&'a str>,
         stop: CancellationToken,
         work: Lead<'a>,
-    ) -> Reply<'a, (), Infallible> {
+    ) -> Reply<'a, (), !> {
         Box::pin(election::lead(&self.0, component, identity, stop, work))
     }
 }

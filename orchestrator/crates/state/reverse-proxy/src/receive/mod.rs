@@ -6,7 +6,6 @@ mod http2_server;
 mod preface;
 mod proxy_protocol;
 
-use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
@@ -259,7 +258,7 @@ async fn serve_http1(
         let upload = client.upload(&head, Received::Http1(body), &delivery);
         // Boxed, so that its memory is free while the response's body is sent.
         Box::pin(route::handle(Arc::clone(client), Box::new(head), upload, delivery))
-            .map(Ok::<_, Infallible>)
+            .map(Ok::<_, !>)
     });
 
     let mut builder = http1::Builder::new();

@@ -1,6 +1,5 @@
 //! A proxy on loopback with backends that describe what they get.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +39,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub(super) struct Harness {
     pub(super) router: Proxy,
     pub(super) ports: Arc<OpenPorts>,
-    tasks: JoinSet<Infallible>,
+    tasks: JoinSet<!>,
     table: watch::Sender<Table>,
     socket: Option<Socket>,
     /// The descriptions of all requests that the backends got.

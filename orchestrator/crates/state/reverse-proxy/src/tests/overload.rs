@@ -1,6 +1,5 @@
 //! The budget and the timeouts, against clients that stall.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +29,7 @@ fn limited(limits: Limits) -> (Harness, Arc<Capacity>) {
 }
 
 /// Serves `a.test` from a backend whose responses never end.
-async fn serve_endless(proxy: &mut Harness) -> (SocketAddr, JoinSet<Infallible>) {
+async fn serve_endless(proxy: &mut Harness) -> (SocketAddr, JoinSet<!>) {
     let (socket, backend) = bind().await;
     let answer = |mut stream: TcpStream, _| async move {
         let status = if read_head(&mut stream).await.contains("upgrade") { 101 } else { 200 };

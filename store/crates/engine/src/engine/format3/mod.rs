@@ -10,7 +10,7 @@ mod tables;
 
 use std::{sync::Arc, time::Duration};
 
-use redb::{ReadOnlyTable, ReadableDatabase as _};
+use redb::{ReadOnlyTable, ReadableDatabase as _, ReadableTable as _};
 use tokio::time::Instant;
 
 pub(super) use self::runs::{has_runs, remove_runs};
@@ -61,7 +61,7 @@ impl OldStore {
 
     /// Visits the versions of the database, in order.
     pub(super) fn each_version(&self, visit: Visitor<'_>) -> Result<(), Fault> {
-        for row in self.hist.range::<&record::HistKey>(..)? {
+        for row in self.hist.iter()? {
             let (at, row) = row?;
             visit(&record::read_hist(record::read_hist_key(at.value()), row.value())?)?;
         }
@@ -78,7 +78,7 @@ impl OldStore {
         &self,
         mut visit: impl FnMut(&[u8], Head<'_>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        for row in self.cur.range::<&[u8]>(..)? {
+        for row in self.cur.iter()? {
             let (key, row) = row?;
             visit(key.value(), record::read_cur(row.value())?)?;
         }
@@ -113,7 +113,7 @@ impl OldStore {
             writer.append_newest(record).map(|()| true)
         })?;
 
-        for row in self.lease_keys.range::<(i64, &[u8])>(..)? {
+        for row in self.lease_keys.iter()? {
             let (row, _) = row?;
             let (id, key) = row.value();
             lease_keys::write_key(writer, LeaseId(id), key, true)?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redb::{ReadOnlyTable, ReadTransaction, TableDefinition};
+use redb::{ReadOnlyTable, ReadTransaction, ReadableTable as _, TableDefinition};
 
 use super::record::HistKey;
 use crate::{
@@ -65,16 +65,16 @@ impl Metadata {
             auth: Arc::new(read_auth(read, &meta)?),
             ..CheckpointState::empty()
         };
-        for row in read.open_table(LEASE)?.range::<i64>(..)? {
+        for row in read.open_table(LEASE)?.iter()? {
             let (id, seconds) = row?;
             state.touched.leases.insert(LeaseId(id.value()), Some(seconds.value()));
         }
-        for row in read.open_table(ALARM)?.range::<(u64, u8)>(..)? {
+        for row in read.open_table(ALARM)?.iter()? {
             let (member, kind) = row?.0.value();
             let kind = alarm_kind(kind).ok_or_else(|| missing("alarm"))?;
             state.alarms.insert(Alarm { member: MemberId(member), kind });
         }
-        for row in read.open_table(MEMBER)?.range::<u64>(..)? {
+        for row in read.open_table(MEMBER)?.iter()? {
             state.members.push(decode_member(Bytes::copy_from_slice(row?.1.value()))?);
         }
 
@@ -91,11 +91,11 @@ fn read_auth(read: &ReadTransaction, meta: &Meta) -> Result<Auth, Fault> {
 
     let [enabled, revision] = numbers(meta, "auth")?;
     let (mut users, mut roles) = (Vec::new(), Vec::new());
-    for row in read.open_table(AUTH_USER)?.range::<&str>(..)? {
+    for row in read.open_table(AUTH_USER)?.iter()? {
         let row = Bytes::copy_from_slice(row?.1.value());
         users.push(command::decode_user(row).map_err(|_| missing("user"))?);
     }
-    for row in read.open_table(AUTH_ROLE)?.range::<&str>(..)? {
+    for row in read.open_table(AUTH_ROLE)?.iter()? {
         let row = Bytes::copy_from_slice(row?.1.value());
         roles.push(command::decode_role(row).map_err(|_| missing("role"))?);
     }

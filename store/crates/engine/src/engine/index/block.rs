@@ -11,7 +11,7 @@
 
 use std::ops::Range;
 
-use redb::AccessGuard;
+use redb::OwnedAccessGuard;
 
 use crate::{
     engine::database::{CHECKSUM_BYTES, checksum, unseal},
@@ -23,7 +23,7 @@ pub(super) struct Malformed;
 
 /// A block whose checksum fits.
 pub(super) struct Block {
-    bytes: AccessGuard<'static, &'static [u8]>,
+    bytes: OwnedAccessGuard<&'static [u8]>,
     /// Where the key of the next block is in `bytes`. It is empty in the last block.
     next_block: Range<usize>,
 }
@@ -42,7 +42,7 @@ impl Block {
     pub(super) fn verify(
         run: u64,
         first: &[u8],
-        bytes: AccessGuard<'static, &'static [u8]>,
+        bytes: OwnedAccessGuard<&'static [u8]>,
         key: &[u8],
     ) -> Option<Self> {
         let mut rest = unseal(&[&run.to_le_bytes(), first], bytes.value())?;

@@ -87,7 +87,7 @@ impl OpenRun {
     fn block_for(&self, key: &[u8]) -> Result<Block, Fault> {
         let number = self.run.summary.number;
         let block = guarded(self.directory(), || {
-            let row = self.blocks.range::<&[u8]>(..=key)?.next_back().transpose()?;
+            let row = self.blocks.range_owned(..=key)?.next_back().transpose()?;
             Ok(row.and_then(|(first, bytes)| Block::verify(number, first.value(), bytes, key)))
         })?;
         block.ok_or_else(|| self.damaged())
@@ -97,7 +97,7 @@ impl OpenRun {
     fn block_at(&self, first: &[u8]) -> Result<Block, Fault> {
         let number = self.run.summary.number;
         let block = guarded(self.directory(), || {
-            let bytes = self.blocks.get(first)?;
+            let bytes = self.blocks.get_owned(first)?;
             Ok(bytes.and_then(|bytes| Block::verify(number, first, bytes, first)))
         })?;
         block.ok_or_else(|| self.damaged())

@@ -130,8 +130,7 @@ mod tests {
     /// All objects of a body that arrives in pieces of `size` bytes.
     async fn cut(text: &str, size: usize, bytes_max: usize) -> (Vec<String>, Option<BodyError>) {
         let pieces = text.as_bytes().chunks(size).map(Bytes::copy_from_slice);
-        let frames =
-            pieces.map(|piece| Ok::<_, std::convert::Infallible>(http_body::Frame::data(piece)));
+        let frames = pieces.map(|piece| Ok::<_, !>(http_body::Frame::data(piece)));
         let body = StreamBody::new(futures_util::stream::iter(frames.collect::<Vec<_>>()));
         let mut values = Values::new(body, bytes_max);
         let mut objects = Vec::new();

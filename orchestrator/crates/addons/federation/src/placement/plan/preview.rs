@@ -1,7 +1,6 @@
 //! Where the planner would end: its plans, carried out in memory by members that do as told.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -105,7 +104,7 @@ impl Snapshot {
     }
 
     fn input(&self, template: &Arc<Template>) -> Input {
-        let find_policy = |key: &Key| Ok::<_, Infallible>(self.policies.get(key).cloned());
+        let find_policy = |key: &Key| Ok::<_, !>(self.policies.get(key).cloned());
         let Ok(required_in) = self.index.required_in(&template.id, find_policy);
         Input {
             id: template.id.clone(),

@@ -1,7 +1,6 @@
 //! The continuous backup inside `up`. The embedded store saves its changes itself. This starts and
 //! stops that, adds the snapshots with the keys, and reports how both are going.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -42,11 +41,7 @@ impl State {
 impl Run<'_> {
     /// Has the store save its changes until [`State::stop`], and saves the keys that they need.
     #[tasks::boxed]
-    pub(super) async fn save_continuously(
-        &self,
-        backups: &Backups,
-        catalog: &Catalog,
-    ) -> Infallible {
+    pub(super) async fn save_continuously(&self, backups: &Backups, catalog: &Catalog) -> ! {
         let locate = || {
             let place = self.master.flags.places.location_of_changes(&self.master.data_dir)?;
             Ok(place
@@ -74,7 +69,7 @@ impl Service {
     /// Keeps the embedded store's backup as the settings have it. It runs beside the components, and
     /// leaves the backup on when they stop, so that their last changes are saved.
     #[tasks::boxed]
-    pub async fn drive_store(&self, backend: &Backend) -> Infallible {
+    pub async fn drive_store(&self, backend: &Backend) -> ! {
         let mut wanted = self.continuous.wanted.subscribe();
         loop {
             let now = wanted.borrow_and_update().clone();
@@ -82,7 +77,7 @@ impl Service {
 
             let report = async {
                 if let Some((backup, catalog)) = &now {
-                    return self.report_changes(backend, backup, catalog).await;
+                    self.report_changes(backend, backup, catalog).await;
                 }
                 self.continuous.is_failing.store(false, Relaxed);
                 while Report::withdraw(&self.store, &self.config.node_name).await.is_err() {
@@ -98,12 +93,7 @@ impl Service {
     }
 
     /// Keeps this master's report in the store. While all is well it does not change.
-    async fn report_changes(
-        &self,
-        backend: &Backend,
-        backup: &Backup,
-        catalog: &Catalog,
-    ) -> Infallible {
+    async fn report_changes(&self, backend: &Backend, backup: &Backup, catalog: &Catalog) -> ! {
         let mut published: Option<Report> = None;
         let mut listed_timeline = None;
         loop {

@@ -9,7 +9,6 @@
 //!
 //! So the catalog shows whether the present files are saved, also after a restart or in a new place.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
@@ -70,7 +69,7 @@ struct Checked {
 }
 
 impl KeySnapshots<'_> {
-    pub(super) async fn run(&self, state: &Mutex<State>) -> Infallible {
+    pub(super) async fn run(&self, state: &Mutex<State>) -> ! {
         let mut checked = None;
         let mut backoff = Backoff::new(POLL, RETRY_MAX);
         loop {

@@ -11,7 +11,6 @@ mod keys;
 mod continuous;
 mod report;
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,11 +121,7 @@ impl Service {
 
     /// Runs until the context's token ends.
     #[tasks::boxed]
-    pub async fn run(
-        self: Arc<Self>,
-        mut local: Local,
-        context: Context,
-    ) -> Result<(), Infallible> {
+    pub async fn run(self: Arc<Self>, mut local: Local, context: Context) -> Result<(), !> {
         let follow = async {
             loop {
                 local.cluster = tokio::select! {
@@ -138,7 +133,7 @@ impl Service {
                 self.write_local(&local);
             }
         };
-        let _: Option<Infallible> = context.token().run_until_cancelled(follow).await;
+        let _: Option<!> = context.token().run_until_cancelled(follow).await;
         Ok(())
     }
 
@@ -170,7 +165,7 @@ impl Service {
     }
 
     #[tasks::boxed]
-    async fn serve(&self, local: &Local, context: &Context) -> Infallible {
+    async fn serve(&self, local: &Local, context: &Context) -> ! {
         loop {
             match self.prepare(local, context).await {
                 Ok(run) => run.run().await,
@@ -296,7 +291,7 @@ impl Run<'_> {
 
     /// Writes the heartbeats, and restarts the work on the timeline whenever that changes.
     #[tasks::boxed]
-    async fn write_place(&self, backups: &Backups) -> Infallible {
+    async fn write_place(&self, backups: &Backups) -> ! {
         let mut timeline = self.timeline.subscribe();
         let write = async {
             loop {
@@ -305,7 +300,7 @@ impl Run<'_> {
                     let Some(catalog) = &catalog else { return pending().await };
                     let correct = async {
                         backups.correct_last_backups(&self.sources).await;
-                        pending::<Infallible>().await
+                        pending::<!>().await
                     };
                     tokio::select! {
                         never = self.write_timeline(backups, catalog) => never,
@@ -344,7 +339,7 @@ impl Run<'_> {
         }
     }
 
-    async fn write_timeline(&self, backups: &Backups, catalog: &Catalog) -> Infallible {
+    async fn write_timeline(&self, backups: &Backups, catalog: &Catalog) -> ! {
         let observe = |pruned| self.service.note_result("prune and check the backups", &pruned);
         tokio::select! {
             never = backups.maintain(catalog, &observe) => never,
@@ -355,7 +350,7 @@ impl Run<'_> {
 
     /// After a restore of the cluster, fetches the pushed images that this master lacks.
     #[tasks::boxed]
-    async fn restore_images(&self) -> Infallible {
+    async fn restore_images(&self) -> ! {
         if self.sources.restored_from.is_none() {
             return pending().await;
         }

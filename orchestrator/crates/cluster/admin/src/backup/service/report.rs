@@ -1,6 +1,5 @@
 //! Keeps this master's report in the store, for `status`, and the same findings in its metrics.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -57,7 +56,7 @@ impl Service {
 
 impl Run<'_> {
     #[tasks::boxed]
-    pub(super) async fn publish_reports(&self) -> Infallible {
+    pub(super) async fn publish_reports(&self) -> ! {
         let mut published = None;
         let mut measured = Instant::now();
         loop {

@@ -7,7 +7,6 @@
 //! A snapshot names the newest version of each volume. It asks for new ones first, but waits for
 //! them only so long. Every master saves, so that the loss of one loses no snapshots.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -53,18 +52,18 @@ struct Snapshotter<'a> {
 }
 
 /// Follows the schedule, if there is one.
-pub(super) async fn run(run: &Run<'_>) -> Infallible {
+pub(super) async fn run(run: &Run<'_>) -> ! {
     let master = &run.master;
     let (Ok(Some(schedule)), Ok(folder)) =
         (master.flags.schedule(master.is_store_remote), master.folder())
     else {
-        return std::future::pending().await;
+        std::future::pending().await
     };
     Snapshotter { run, schedule, folder, ledger: Ledger::new(Timestamp::now()) }.follow().await
 }
 
 impl Snapshotter<'_> {
-    async fn follow(mut self) -> Infallible {
+    async fn follow(mut self) -> ! {
         let stored =
             tokio::fs::read(self.run.master.data_dir.join(LEDGER)).await.unwrap_or_default();
         if let Ok(ledger) = serde_json::from_slice(&stored) {

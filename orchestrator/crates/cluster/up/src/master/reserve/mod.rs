@@ -11,7 +11,6 @@
 mod admission;
 mod report;
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
@@ -74,7 +73,7 @@ pub(crate) async fn keep<T>(
 }
 
 /// Releases and refills the reserve while the cluster runs.
-async fn adjust(reserve: &Reserve) -> Infallible {
+async fn adjust(reserve: &Reserve) -> ! {
     // After a restart the store first needs the room that was made for it.
     let refill_from = Instant::now() + INTERVAL;
     let mut was_full = false;

@@ -1,6 +1,5 @@
 //! Tells the master's session whether the disk is full, so that a master with room can take over.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +33,7 @@ pub(crate) fn start_reporting(stage: &Stage, config: &Config, store: &Store) {
                     session.set_master(&name, is_full);
                 }
             }
-            Ok::<(), Infallible>(())
+            Ok::<(), !>(())
         }
     });
 }

@@ -15,7 +15,6 @@ mod plan;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::Ordering;
 
@@ -78,7 +77,7 @@ impl Network {
         options: &MeshOptions,
         set: &ClusterSet,
         probed: &Peers,
-    ) -> Infallible {
+    ) -> ! {
         let links = Links::to_clusters(self, options);
         let table = table::table(self, options, set);
         let mut mesh =
@@ -107,7 +106,7 @@ struct ClusterMesh<'a> {
 
 impl ClusterMesh<'_> {
     /// Starts from whatever is in the kernel. Returns when the kernel's state is in doubt.
-    async fn follow(&mut self) -> Result<Infallible, NetworkError> {
+    async fn follow(&mut self) -> Result<!, NetworkError> {
         // The port closes before its guard goes.
         if self.options.vxlan.is_none() {
             self.sync_routes().await?;
@@ -143,8 +142,8 @@ impl ClusterMesh<'_> {
     /// Makes or removes the device, writes all routes, and then removes those that are left over.
     async fn write_routes(&mut self, handle: &Handle) -> Result<(), NetworkError> {
         let metric = self.network.config.metric;
-        let links = link::all(handle).await?;
-        let present = routes::list(handle, &links).await?;
+        let links = link::all().await?;
+        let present = routes::list(&links).await?;
         let mtu = self.links.sync_device(handle, self.options.vxlan, &present, &links).await?;
         let mut host = Vec::new();
         let mut own = BTreeSet::new();

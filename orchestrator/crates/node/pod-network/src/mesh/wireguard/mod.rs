@@ -16,7 +16,6 @@ mod userspace;
 mod report;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -82,7 +81,7 @@ pub(super) fn disable_redirects(link: &str) -> io::Result<()> {
 }
 
 /// Keeps the key, the port and the peers of the link. Never returns.
-pub(super) async fn maintain(config: &NetworkConfig, port: u16, peers: &Peers) -> Infallible {
+pub(super) async fn maintain(config: &NetworkConfig, port: u16, peers: &Peers) -> ! {
     let mut planner = Planner::default();
     let started = Instant::now();
     let mut changed = started;

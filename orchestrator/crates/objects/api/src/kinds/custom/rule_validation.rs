@@ -66,7 +66,7 @@ impl Walk<'_> {
             );
         }
         if let Some(items) = schema.get("items") {
-            let this = Some(path).filter(|_| schema["x-kubernetes-list-type"] != "map");
+            let this = (schema["x-kubernetes-list-type"] != "map").then_some(path);
             self.schema(
                 items,
                 &path.child("items"),

@@ -129,7 +129,7 @@ impl Connection {
     }
 
     /// Reads and writes the link's frames and sends keepalives, until it fails or falls silent.
-    async fn serve(self, link: &Link) -> io::Result<std::convert::Infallible> {
+    async fn serve(self, link: &Link) -> io::Result<!> {
         let Self { member, id, mut stream, mut reader, keepalive, .. } = self;
         socket::move_to_current_runtime(match &mut stream {
             Either::Left(plain) => plain,
