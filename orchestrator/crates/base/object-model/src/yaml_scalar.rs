@@ -3,6 +3,7 @@
 //! | written | Kubernetes reads | our YAML library would read |
 //! |---|---|---|
 //! | `52e4817`, a commit hash | a string | a number that is too large |
+//! | `0x` and 32 digits | a string | an integer of 128 bits |
 //! | `tRue`, `yEs` | strings | booleans |
 //! | `1__000` | an integer | a string |
 //! | `on`, `no` as keys | `true`, `false` | the same words |
@@ -89,7 +90,11 @@ fn unambiguous_spelling(scalar: &str) -> Option<String> {
 
     let is_miscased_keyword = KEYWORDS.iter().any(|word| word.eq_ignore_ascii_case(scalar))
         && !KEYWORDS.contains(&scalar);
-    let is_too_large = begins_like_number(scalar) && scalar.parse().is_ok_and(f64::is_infinite);
+    let unsigned = scalar.trim_start_matches(['+', '-']).as_bytes();
+    let has_radix = matches!(unsigned, [b'0', b'x' | b'X' | b'o' | b'O' | b'b' | b'B', ..]);
+    let is_too_large = (has_radix
+        && unsigned.iter().all(|c| c.is_ascii_alphanumeric() || *c == b'_'))
+        || (begins_like_number(scalar) && scalar.parse().is_ok_and(f64::is_infinite));
     (is_miscased_keyword || is_too_large).then(|| format!("'{scalar}'"))
 }
 

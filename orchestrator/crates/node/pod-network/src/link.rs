@@ -5,15 +5,16 @@
 //! enters the namespace and ends.
 
 use std::collections::BTreeSet;
-use std::future::Future;
+use std::future::{Future, ready};
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use futures_util::{FutureExt as _, Stream, TryStreamExt as _};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use nix::sched::{CloneFlags, setns};
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkMessage};
+use rtnetlink::proto::NetlinkProtoError;
 use rtnetlink::{Handle, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, new_connection};
 
 use super::{NetworkError, SHARED_BRIDGE, kernel, recovery, routes, sysctl};
@@ -61,19 +62,28 @@ pub(super) async fn index_of(handle: &Handle, name: &str) -> Result<Option<u32>,
     }
 }
 
-/// Collects a dump, and begins again if a change interrupts it. Each attempt has its own socket,
-/// because the kernel refuses a dump beside the unread rest of another.
+/// Collects the readable messages of a dump, and begins again if a change interrupts it. Each
+/// attempt has its own socket, because the kernel refuses a dump beside the unread rest of another.
 pub(super) async fn dump<T, S: Stream<Item = Result<T, rtnetlink::Error>>>(
     context: &str,
     request: impl Fn(Handle) -> S,
 ) -> Result<Vec<T>, NetworkError> {
     for _ in 0..DUMP_ATTEMPTS {
-        match with_netlink(|handle| request(handle).try_collect().map(Ok)).await? {
+        let readable = |handle| request(handle).filter(|reply| ready(!is_malformed(reply)));
+        match with_netlink(|handle| readable(handle).try_collect().map(Ok)).await? {
             Err(rtnetlink::Error::IncompleteDump) => {}
             collected => return collected.map_err(failed(context)),
         }
     }
     Err(failed(context)(rtnetlink::Error::IncompleteDump))
+}
+
+/// A link of another program may be unreadable, as with a name that is not UTF-8.
+fn is_malformed<T>(reply: &Result<T, rtnetlink::Error>) -> bool {
+    matches!(
+        reply,
+        Err(rtnetlink::Error::NetlinkProtoError(NetlinkProtoError::MalformedMessage { .. }))
+    )
 }
 
 pub(super) async fn all() -> Result<Vec<LinkMessage>, NetworkError> {

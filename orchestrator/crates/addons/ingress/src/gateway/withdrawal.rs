@@ -31,13 +31,23 @@ pub(super) async fn run(
         }
         api.delete(&SERVICE, &service.meta.key(), &uid_precondition(&service.meta.uid)).await?;
     }
-    delete_default_class(api).await
+    match own_class(CLASS, api).await? {
+        Some((kind, class)) => {
+            api.delete(&kind, &class.key(), &uid_precondition(class.uid())).await
+        }
+        None => Ok(()),
+    }
 }
 
 /// Replaces the whole status, so that the addresses and listeners go too.
 async fn report_disabled(gateway: Key, api: &Api) -> Result<(), Error> {
     let id = Id::new(ObjectKind::Gateway, gateway);
-    let Some((kind, _)) = find(&id, api).await? else { return Ok(()) };
+    let Some((kind, gateway)) = find(&id, api).await? else { return Ok(()) };
+    let class = gateway.text("/spec/gatewayClassName").unwrap_or_default();
+    if own_class(class, api).await?.is_none() {
+        return Ok(());
+    }
+
     let now = api::time::seconds(api.now());
     let change = |gateway: &mut Object| {
         let condition = json!({
@@ -50,15 +60,10 @@ async fn report_disabled(gateway: Key, api: &Api) -> Result<(), Error> {
     api.modify(&kind, &id.key, Subresource::Status, change).await.map(drop)
 }
 
-/// A class of that name stays if a user has given it to another controller.
-async fn delete_default_class(api: &Api) -> Result<(), Error> {
-    let id = Id::new(ObjectKind::Class, Key::cluster(CLASS));
-    match find(&id, api).await? {
-        Some((kind, class)) if class.text("/spec/controllerName") == Some(CONTROLLER) => {
-            api.delete(&kind, &id.key, &uid_precondition(class.uid())).await
-        }
-        _ => Ok(()),
-    }
+/// Finds the class of this name, unless it belongs to another controller.
+async fn own_class(name: &str, api: &Api) -> Result<Option<(Kind, Object)>, Error> {
+    let found = find(&Id::new(ObjectKind::Class, Key::cluster(name)), api).await?;
+    Ok(found.filter(|(_, class)| class.text("/spec/controllerName") == Some(CONTROLLER)))
 }
 
 /// Returns the kind to write an object with, and the object. A master that starts may read the

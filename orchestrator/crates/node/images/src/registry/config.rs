@@ -127,8 +127,10 @@ impl Registries {
         if text.lines().all(|line| line.trim().is_empty() || line.trim().starts_with('#')) {
             return Ok(Self::default());
         }
-        let file: FileText =
-            serde_saphyr::from_str(text).map_err(|error| base::redact::yaml(&error))?;
+        // Templates often write `insecure_skip_verify: "true"`.
+        let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+        let file: FileText = serde_saphyr::from_str_with_options(text, options)
+            .map_err(|error| base::redact::yaml(&error))?;
         let mut read = Self::default();
         for (registry, mirror) in file.mirrors.unwrap_or_default() {
             let mirror = mirror.unwrap_or_default();
@@ -266,7 +268,7 @@ mirrors:
 configs:
   "mirror.example:5000":
     auth: {username: me, password: secret}
-    tls: {insecure_skip_verify: true}
+    tls: {insecure_skip_verify: 'true'}
   "https://index.docker.io/v2":
     auth: {auth: "YTpi"}
 "#;
