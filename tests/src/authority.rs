@@ -16,7 +16,7 @@ impl Authority {
     /// # Panics
     /// When the file cannot be written.
     pub fn new(ca: &Path) -> Self {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::new(Vec::new()).expect("parameters");
         params.distinguished_name.push(DnType::CommonName, ca.display().to_string());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -32,7 +32,7 @@ impl Authority {
     /// # Panics
     /// When a file cannot be written.
     pub fn sign(&self, path: &Path, change: impl FnOnce(&mut CertificateParams)) {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("parameters");
         params.distinguished_name.push(DnType::CommonName, "somebody");
         params.use_authority_key_identifier_extension = true;

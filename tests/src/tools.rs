@@ -1,17 +1,21 @@
 //! Where the binaries are: our own beside the running test, other people's in the tools folder.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// The folder that cargo puts this build's binaries into.
-fn build_dir() -> PathBuf {
+fn own_dir() -> PathBuf {
     let mut path = std::env::current_exe().expect("the running program has a path");
     path.pop();
-    if path.ends_with("deps") {
-        path.pop();
-    }
     path
+}
+
+/// The folder that cargo puts this build's binaries into. Test executables are further down, in
+/// `build/PACKAGE/HASH/out`.
+fn build_dir() -> PathBuf {
+    let own = own_dir();
+    let build = own.ancestors().nth(3).filter(|dir| dir.ends_with("build") && own.ends_with("out"));
+    build.and_then(Path::parent).unwrap_or(&own).to_owned()
 }
 
 fn target_dir() -> PathBuf {
@@ -38,9 +42,8 @@ pub fn ours(name: &str) -> PathBuf {
 
 /// False in the programs `load` and `jepsen`, and in a test executable that was started by hand.
 fn is_test_under_cargo() -> bool {
-    let program = std::env::current_exe().expect("the running program has a path");
     let under_cargo_or_nextest = std::env::var_os("CARGO_MANIFEST_DIR").is_some();
-    under_cargo_or_nextest && program.starts_with(build_dir().join("deps"))
+    under_cargo_or_nextest && own_dir() != build_dir()
 }
 
 /// Brings the workspace's binaries up to date, and returns whether cargo has succeeded.

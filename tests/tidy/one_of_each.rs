@@ -146,7 +146,8 @@ fn parsers_of_yaml_and_keys_redact_their_errors() {
     ];
 
     let mut files = sources(&["orchestrator/", "store/"], &exempt);
-    files.retain(|(_, text)| !text.contains("redact::"));
+    // kube has its own version of the YAML parser, whose errors `invalid_at` describes.
+    files.retain(|(_, text)| !text.contains("redact::") && !text.contains("invalid_at("));
     none(
         "use `redact`",
         files.iter().flat_map(|(path, text)| uses(path, text, &parsers)).collect(),

@@ -63,7 +63,10 @@ impl Api {
 
     /// The command that asks for a client certificate, whose key is kept under the request's name.
     pub(super) fn request(&self, name: &str, signer: &str, user: &str, groups: &[&str]) -> String {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        let (mut params, key) = (
+            CertificateParams::default(),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+        );
         params.distinguished_name.push(DnType::CommonName, user);
         // Two spellings of one attribute: rcgen takes each once.
         let organization = [DnType::OrganizationName, DnType::CustomDnType(vec![2, 5, 4, 10])];

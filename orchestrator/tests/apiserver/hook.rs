@@ -83,7 +83,7 @@ impl Hook {
 
 /// A certificate as `openssl req -x509` makes it.
 fn tls(authority: Option<&str>) -> (tokio_rustls::TlsAcceptor, String) {
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut params = rcgen::CertificateParams::new(["127.0.0.1".into(), "hook.default.svc".into()])
         .expect("names");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

@@ -99,7 +99,7 @@ async fn a_provider_vouches_for_users() {
     // As `openssl req -x509` makes it: self-signed, and marked as a CA.
     let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).expect("a name");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let certificates = params.self_signed(&key).expect("signed").pem();
     let with_bom = format!("\u{feff}{certificates}");
     vouches(&provider, Pem { certificates, key: key.serialize_pem() }, &with_bom).await;

@@ -45,7 +45,10 @@ pub(crate) async fn start(cluster: &Cluster, nth: usize) -> String {
 }
 
 fn credentials(pki: &Pki, node: &str) -> component_client::TlsConfig {
-    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    let (key, mut params) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        CertificateParams::default(),
+    );
     params.distinguished_name.push(DnType::CommonName, format!("{}{node}", user::NODE_PREFIX));
     params.distinguished_name.push(DnType::OrganizationName, user::NODES);
     let request = params.serialize_request(&key).unwrap().pem().unwrap();

@@ -140,7 +140,9 @@ impl Cluster {
         });
         let config = scheduler::Config::default();
         cluster.tasks.spawn("scheduler", &root, scheduler::run(context.clone(), config));
-        let key = rcgen::KeyPair::generate().expect("a key").serialize_pem();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .expect("a key")
+            .serialize_pem();
         let token_keys = pki::jwt::SigningKeys::from_pem(&key).expect("usable");
         let config = controllers::Config {
             rotated: None,

@@ -135,7 +135,9 @@ async fn released_pods_are_cached_and_disrupted_beside_the_controllers() {
     let tasks = Tasks::new();
     let _stop = tasks.token().drop_guard();
     let context = Context::new(Registry::new(client, registry::Config::default()), &tasks, &tasks);
-    let key = rcgen::KeyPair::generate().expect("a key").serialize_pem();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .expect("a key")
+        .serialize_pem();
     let token_keys = SigningKeys::from_pem(&key).expect("a usable key");
     let config = controllers::Config { root_ca: "the CA".to_owned(), token_keys, signer: None };
     tasks.spawn("controllers", &tasks, controllers::run(context.clone(), config));

@@ -77,7 +77,7 @@ pub(super) struct Authority {
 }
 
 pub(super) fn authority(dir: &Path) -> Authority {
-    let key = || rcgen::KeyPair::generate().expect("a key");
+    let key = || rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let ca_key = key();
     let mut ca_params = rcgen::CertificateParams::new(Vec::new()).expect("parameters");
     ca_params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

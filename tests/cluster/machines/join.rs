@@ -297,7 +297,7 @@ fn no_request_is_approved_for_a_node_that_exists(cluster: &Machines) {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, format!("system:node:{name}"));
         params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
-        let key = rcgen::KeyPair::generate().expect("a key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let pem = cluster.dir().join("request.pem");
         let signed = params.serialize_request(&key).expect("signs").pem().expect("encodes");
         fs::write(&pem, signed).expect("the folder is ours");

@@ -197,7 +197,7 @@ async fn the_bucket_is_in_the_path_unless_it_is_in_the_host() {
 
 /// As `openssl req -x509` makes it: self-signed, and marked as a CA.
 fn self_signed() -> (TlsAcceptor, String) {
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).expect("a name");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let certificate = params.self_signed(&key).expect("signed");

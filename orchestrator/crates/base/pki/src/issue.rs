@@ -219,7 +219,10 @@ pub(super) fn leaf(
         params.subject_alt_names.push(SanType::DnsName(name.as_str().try_into()?));
     }
     params.subject_alt_names.extend(spec.addresses.iter().map(|ip| SanType::IpAddress(*ip)));
-    let key = key.map_or_else(KeyPair::generate, KeyPair::from_pem)?;
+    let key = match key {
+        Some(pem) => KeyPair::from_pem(pem)?,
+        None => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    };
     let issuer = Issuer::from_params(&ca.params, &ca.key);
     Ok((params.signed_by(&key, &issuer)?.pem(), key.serialize_pem()))
 }
@@ -246,7 +249,7 @@ impl Ca {
         name: &str,
         now: OffsetDateTime,
     ) -> Result<(Self, String), rcgen::Error> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let params = ca_params(name);
         let cert_pem = self_signed(&params, &key, now)?;
         let key_pem = key.serialize_pem();

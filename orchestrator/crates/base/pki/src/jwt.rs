@@ -236,8 +236,11 @@ mod tests {
 
     #[test]
     fn only_what_a_known_key_signed_is_believed() {
-        let [old, new] =
-            [(); 2].map(|()| rcgen::KeyPair::generate().expect("a key").serialize_pem());
+        let [old, new] = [(); 2].map(|()| {
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .expect("a key")
+                .serialize_pem()
+        });
         let keys = |pem: &str| SigningKeys::from_pem(pem).expect("usable");
         let good = |token: &str, pem: &str| {
             Jwt::parse(token).is_some_and(|jwt| jwt.verify(keys(pem).public()).is_some())
@@ -255,7 +258,9 @@ mod tests {
 
     #[test]
     fn the_key_decides_the_algorithm_and_no_extension_is_critical() {
-        let pem = rcgen::KeyPair::generate().expect("a key").serialize_pem();
+        let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .expect("a key")
+            .serialize_pem();
         let keys = SigningKeys::from_pem(&pem).expect("usable");
         let is_accepted = |header: Value| {
             let signed = format!("{}.e30", BASE64.encode(header.to_string()));
@@ -273,7 +278,7 @@ mod tests {
     /// Tokens that are already issued name their key by this id.
     #[test]
     fn a_keys_id_is_the_hash_of_its_public_key_info() {
-        let pair = rcgen::KeyPair::generate().expect("a key");
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let info = rcgen::PublicKeyData::subject_public_key_info(&pair);
         let keys = SigningKeys::from_pem(&pair.serialize_pem()).expect("usable");
         assert_eq!(keys.signing_id(), BASE64.encode(Sha256::digest(info)));

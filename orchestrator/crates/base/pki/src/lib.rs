@@ -365,7 +365,7 @@ pub fn token_keys(dir: &Path) -> Result<SigningKeys, Error> {
 fn open_token_keys(dir: &Path) -> Result<SigningKeys, Error> {
     let path = dir.join(TOKEN_KEYS_FILE);
     if read_optional(&path)?.is_none() {
-        let key = rcgen::KeyPair::generate()
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
             .map_err(|error| Error::Issue { name: TOKEN_KEYS_FILE, reason: error.to_string() })?;
         replace(&path, key.serialize_pem().as_bytes(), 0o600)?;
     }

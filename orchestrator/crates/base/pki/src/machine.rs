@@ -92,7 +92,8 @@ impl MachineKey {
     /// Reads the key, or makes it if the file is missing.
     pub fn open(path: &Path) -> Result<Self, Error> {
         if read_optional(path)?.is_none() {
-            let key = KeyPair::generate().map_err(|error| cannot_issue(&error))?;
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .map_err(|error| cannot_issue(&error))?;
             super::make_private_dir(path.parent().unwrap_or(path))?;
             replace(path, key.serialize_pem().as_bytes(), 0o600)?;
         }

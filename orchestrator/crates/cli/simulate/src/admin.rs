@@ -119,7 +119,7 @@ impl Admin {
 
     /// A client with a new certificate of the node.
     pub(crate) async fn connect_as(&self, node: &Object, tasks: &Tasks) -> anyhow::Result<Backend> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::default();
         let subject = &mut params.distinguished_name;
         subject.push(DnType::CommonName, format!("{}{}", user::NODE_PREFIX, node.name()));

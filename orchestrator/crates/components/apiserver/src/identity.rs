@@ -204,7 +204,7 @@ mod tests {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let certificate = params.self_signed(&key).expect("signs").der().clone();
         Authority { certificate, issuer: Issuer::new(params, key) }
     }
@@ -214,7 +214,7 @@ mod tests {
         params.distinguished_name.push(DnType::CommonName, user);
         params.distinguished_name.push(DnType::OrganizationName, group);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         params.signed_by(&key, &ca.issuer).expect("signs").der().clone()
     }
 
@@ -254,7 +254,10 @@ mod tests {
 
     #[test]
     fn request_and_certificate_name_the_last_common_name() {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        let (mut params, key) = (
+            CertificateParams::default(),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+        );
         params.distinguished_name.push(DnType::CommonName, "boss");
         params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), ANONYMOUS);
         params.distinguished_name.push(DnType::from_oid(&[1, 3, 6, 1, 4, 1, 57683, 2]), "7");

@@ -167,7 +167,7 @@ mod tests {
             }
             let mut params = rcgen::CertificateParams::default();
             params.distinguished_name = subject;
-            let key = rcgen::KeyPair::generate().expect("a key");
+            let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
             let certificate = params.self_signed(&key).expect("a certificate");
             let peer = PeerCertificate::new(&[certificate.der().clone()]).expect("it is one");
             let mut request = Request::builder().uri(path).body(()).expect("a request");

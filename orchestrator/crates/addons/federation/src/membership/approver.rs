@@ -144,7 +144,7 @@ mod tests {
     use crate::membership::certificate;
 
     fn with_token(group: &str) -> Object {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut request = certificate::request("eu", group, &key, &BTreeMap::new()).unwrap();
         request["spec"]["groups"] = json!([JOINERS]);
         Object::from_value(request).unwrap()

@@ -28,7 +28,7 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// A private key, in PEM.
 pub(crate) fn new_key() -> Result<String, Error> {
-    Ok(KeyPair::generate().map_err(other)?.serialize_pem())
+    Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(other)?.serialize_pem())
 }
 
 /// Half the SHA-256 of a public key in DER.

@@ -43,8 +43,8 @@ impl Step<'_> {
         };
 
         let placed = async {
-            let key =
-                rcgen::KeyPair::generate().map_err(|error| Error::Refused(error.to_string()))?;
+            let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .map_err(|error| Error::Refused(error.to_string()))?;
             let placed = issuer::place(&account, &request.hosts, replaces).await?;
             Ok((key.serialize_pem(), placed))
         };

@@ -37,7 +37,9 @@ pub(super) fn plan(
         replace_cas(&mut plan, old, &signer, now).map_err(failed)?;
     }
     if scope.includes(Scope::TokenKey) {
-        let key = rcgen::KeyPair::generate().map_err(failed)?.serialize_pem();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map_err(failed)?
+            .serialize_pem();
         plan.roll(TOKEN_KEYS_FILE, &old[TOKEN_KEYS_FILE], &key);
     }
     if scope.includes(Scope::Admin) {

@@ -130,7 +130,10 @@ fn a_snapshot_from_the_grace_period_does_not_bring_the_old_keys_back() {
 #[test]
 fn a_ca_that_cannot_cross_sign_serves_until_it_is_retired() {
     let first = tempdir().unwrap();
-    let (mut params, key) = (issue::ca_params(CLUSTER_CA), rcgen::KeyPair::generate().unwrap());
+    let (mut params, key) = (
+        issue::ca_params(CLUSTER_CA),
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    );
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
     let old = params.self_signed(&key).unwrap().pem();
     std::fs::write(first.path().join("ca.crt"), &old).unwrap();

@@ -15,7 +15,7 @@ const INTERMEDIATE: usize = 1;
 const LEAF: usize = 2;
 
 fn key() -> KeyPair {
-    KeyPair::generate().expect("a key")
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key")
 }
 
 fn ca(name: &str) -> CertificateParams {

@@ -56,9 +56,11 @@ pub fn certificate(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> 
 
 /// The acceptor for Ingresses. A host without a certificate gets a self-signed one.
 pub(crate) fn acceptor(table: watch::Receiver<Table>) -> io::Result<Acceptor> {
-    let made = rcgen::generate_simple_self_signed(["ingress.local".to_owned()]);
-    let made = made.map_err(io::Error::other)?;
-    let default = certificate(&made.cert.pem(), &made.signing_key.serialize_pem());
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
+    let key = key.map_err(io::Error::other)?;
+    let params = rcgen::CertificateParams::new(["ingress.local".to_owned()]);
+    let signed = params.and_then(|params| params.self_signed(&key)).map_err(io::Error::other)?;
+    let default = certificate(&signed.pem(), &key.serialize_pem());
     let resolver = Resolver { table, default: default.map_err(io::Error::other)? };
     with_resolver(Arc::new(resolver), WebPkiClientVerifier::no_client_auth())
 }

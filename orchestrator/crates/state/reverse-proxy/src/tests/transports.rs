@@ -25,7 +25,7 @@ const URI: &str = "spiffe://test/web";
 fn certificate(name: &str) -> (Arc<CertifiedKey>, String) {
     let mut params = CertificateParams::new([name.to_owned()]).expect("a name");
     params.subject_alt_names.push(SanType::URI(URI.try_into().expect("ASCII")));
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let pem = params.self_signed(&key).expect("signed").pem();
     (tls::certificate(&pem, &key.serialize_pem()).expect("valid"), pem)
 }
