@@ -80,8 +80,9 @@ async fn no_range_is_given_twice_and_a_join_reads_as_much_among_ten_times_the_ma
             addresses: Vec::new(),
             preferred_pod_cidr: Some(preferred),
         };
-        let own = rcgen::generate_simple_self_signed([]).expect("a key");
-        let key = PublicKey::of_certificate(own.cert.der()).expect("a key");
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
+        let own = rcgen::CertificateParams::default().self_signed(&pair).expect("signed");
+        let key = PublicKey::of_certificate(own.der()).expect("a key");
         let declared: IsDeclared<'_> = Box::new(|one| one.overlaps(range("10.244.2.0/23")));
         let (declared, before) =
             (std::pin::pin!(async { Ok(declared) }), reads.0.load(Ordering::Relaxed));

@@ -412,7 +412,9 @@ fn the_deferred_corruption_check_raises_the_alarm() {
     switch(&mut members);
     let alarms = || tools.ctl(&members[0], &["alarm", "list"]);
     eventually("an alarm is raised", || alarms().contains("CORRUPT").then_some(()));
-    assert_eq!(alarms().trim(), format!("memberID:{damaged} alarm:CORRUPT"));
+    // The number of blanks differs between builds of etcdctl.
+    let words = Vec::from_iter(alarms().split_whitespace().map(str::to_owned));
+    assert_eq!(words, [&format!("memberID:{damaged}"), "alarm:CORRUPT"]);
 }
 
 /// Three stopped members of etcd. The first `restored` are restored from a backup, with the same ids.

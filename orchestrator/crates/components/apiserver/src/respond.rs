@@ -160,7 +160,7 @@ pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
                 (matches!(letter, '"' | '\\')).then_some('\\').into_iter().chain([letter])
             })
             .collect();
-        if let Ok(header) = HeaderValue::from_str(&format!("299 - \"{quoted}\"")) {
+        if let Ok(header) = HeaderValue::from_bytes(format!("299 - \"{quoted}\"").as_bytes()) {
             response.headers_mut().append(http::header::WARNING, header);
         }
     }

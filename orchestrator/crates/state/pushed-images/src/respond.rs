@@ -33,7 +33,8 @@ impl Reply {
     }
 
     pub(crate) fn header(mut self, name: HeaderName, value: impl Display) -> Self {
-        let value = HeaderValue::try_from(value.to_string()).expect("names are checked on entry");
+        let value = HeaderValue::from_bytes(value.to_string().as_bytes())
+            .expect("names are checked on entry");
         self.0.headers_mut().insert(name, value);
         self
     }

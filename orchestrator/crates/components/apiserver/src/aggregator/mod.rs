@@ -159,7 +159,7 @@ async fn send(
         ("x-forwarded-proto", "https".to_owned()),
         ("x-forwarded-uri", request.uri().path().to_owned()),
     ] {
-        request.headers_mut().insert(name, value.try_into()?);
+        request.headers_mut().insert(name, HeaderValue::from_bytes(value.as_bytes())?);
     }
     let verifies = spec["insecureSkipTLSVerify"] != true;
     let mut tls = if verifies {

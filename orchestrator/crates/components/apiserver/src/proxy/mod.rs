@@ -148,7 +148,7 @@ fn text(headers: &HeaderMap, name: HeaderName) -> &str {
 }
 
 fn value(text: &str) -> Result<HeaderValue, Status> {
-    text.try_into().map_err(Status::internal)
+    HeaderValue::from_bytes(text.as_bytes()).map_err(Status::internal)
 }
 
 #[cfg(test)]

@@ -173,7 +173,7 @@ fn headers(action: &HTTPGetAction, purpose: &str) -> Result<HeaderMap, String> {
     for header in action.http_headers.iter().flatten() {
         let name: HeaderName =
             header.name.parse().map_err(|error| format!("{:?}: {error}", header.name))?;
-        let value = HeaderValue::from_str(header.value.trim())
+        let value = HeaderValue::from_bytes(header.value.trim().as_bytes())
             .map_err(|error| format!("{name}: {error}"))?;
         headers.append(name, value);
     }

@@ -122,7 +122,7 @@ impl fmt::Debug for Sink {
 
 fn header(text: &str) -> Result<(HeaderName, HeaderValue), &'static str> {
     let pair = text.split_once(':').and_then(|(name, value)| {
-        Some((name.trim().parse().ok()?, HeaderValue::from_str(value.trim()).ok()?))
+        Some((name.trim().parse().ok()?, HeaderValue::from_bytes(value.trim().as_bytes()).ok()?))
     });
     let (name, mut value) = pair.ok_or("expected \"NAME: VALUE\"")?;
     value.set_sensitive(true);

@@ -7,7 +7,7 @@ use http::{HeaderMap, StatusCode};
 use crate::exchange::client::Exchange;
 use crate::exchange::reply::{Reply, failed, plain, with};
 use crate::message::failure::Failure;
-use crate::message::headers::is_end_to_end;
+use crate::message::headers::{self, is_end_to_end};
 use crate::message::protocol::Scheme;
 use crate::message::request_target::with_query;
 use crate::message::validation::host_name;
@@ -106,7 +106,7 @@ impl Exchange<'_> {
     fn forwarded_prefix(&self, template: &HeaderValue, pattern: &Pattern) -> Option<HeaderValue> {
         match template.to_str() {
             Ok(text) if text.contains('$') => {
-                pattern.rewrite(self.target.path(), text)?.parse().ok()
+                headers::value(&pattern.rewrite(self.target.path(), text)?)
             }
             _ => Some(template.clone()),
         }
@@ -144,7 +144,7 @@ pub(crate) fn url(scheme: Scheme, host: &str, port: u16, target: &str) -> String
 }
 
 fn redirect(status: StatusCode, location: &str) -> Result<Option<Reply>, StatusCode> {
-    Ok(Some(with(plain(status), header::LOCATION, location.parse().map_err(|_| BAD)?)))
+    Ok(Some(with(plain(status), header::LOCATION, headers::value(&location).ok_or(BAD)?)))
 }
 
 impl HeaderModifier {

@@ -74,7 +74,7 @@ impl ExternalAuth {
                 .for_each(|value| _ = to.append(name, value.clone()));
         };
         let signin = self.signin.as_ref().map(|url| fill(url, exchange, &head.method));
-        match (answer.status, signin.and_then(|url| url.parse().ok())) {
+        match (answer.status, signin.and_then(|url| headers::value(&url))) {
             (status, _) if status.is_success() => {
                 // Only now: the server may need the client's own, such as `Authorization`.
                 remove_aliases(
@@ -120,7 +120,7 @@ impl ExternalAuth {
         head.headers.remove(header::CONTENT_LENGTH);
         remove_aliases(&mut head.headers, ORIGINAL.iter().map(|(name, _)| *name));
         for (name, value) in ORIGINAL {
-            head.headers.insert(name, filled(value).parse().ok()?);
+            head.headers.insert(name, headers::value(&filled(value))?);
         }
 
         let (endpoints, declared) = match &self.server {

@@ -11,6 +11,11 @@ use crate::message::protocol::Protocol;
 
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
+/// Makes a header's value of a user's text. `parse` would refuse all that is not ASCII.
+pub(crate) fn value(text: &str) -> Option<HeaderValue> {
+    HeaderValue::from_bytes(text.as_bytes()).ok()
+}
+
 /// Whether a server may take two names for the same: CGI reads `_` as `-`, and PHP also `.`.
 pub(crate) fn is_alias(name: &str, other: &str) -> bool {
     let fold = |byte| if matches!(byte, b'_' | b'.') { b'-' } else { byte };

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
 
+use crate::message::headers;
 use crate::message::protocol::Protocol;
 use crate::rules::auth_server::ExternalAuth;
 use crate::rules::budget::Allowance;
@@ -88,7 +89,7 @@ impl Options {
             is_guarded: !guards.is_empty(),
             regex: read.flag("use-regex", false)?,
             rewrite,
-            app_root: read.value("app-root")?,
+            app_root: read.with("app-root", headers::value)?,
             redirect: redirect(read)?,
             ssl_redirect,
             force_ssl_redirect,
@@ -101,8 +102,8 @@ impl Options {
             body_bytes_max: read.with("proxy-body-size", size)?.filter(|bytes| *bytes > 0),
             connect_timeout: connect_timeout.unwrap_or(Duration::from_secs(5)),
             timeout: timeout.max(read.seconds("proxy-send-timeout")?.unwrap_or_default()),
-            upstream_host: read.value("upstream-vhost")?,
-            forwarded_prefix: read.value("x-forwarded-prefix")?,
+            upstream_host: read.with("upstream-vhost", headers::value)?,
+            forwarded_prefix: read.with("x-forwarded-prefix", headers::value)?,
             source_ranges: SourceRanges::read(read)?,
             auth: Auth::read(read)?,
             external_auth: ExternalAuth::read(read)?.map(Arc::new),
@@ -148,8 +149,11 @@ fn rewrite_target(text: &str) -> Option<String> {
 fn redirect(read: &mut Reader<'_>) -> Result<Option<(StatusCode, HeaderValue)>, String> {
     let code = read.value("permanent-redirect-code")?.filter(StatusCode::is_redirection);
     let code = code.unwrap_or(StatusCode::MOVED_PERMANENTLY);
-    let permanent = read.value("permanent-redirect")?.map(|to| (code, to));
-    Ok(read.value("temporal-redirect")?.map(|to| (StatusCode::FOUND, to)).or(permanent))
+    let permanent = read.with("permanent-redirect", headers::value)?.map(|to| (code, to));
+    Ok(read
+        .with("temporal-redirect", headers::value)?
+        .map(|to| (StatusCode::FOUND, to))
+        .or(permanent))
 }
 
 fn size(text: &str) -> Option<u64> {
@@ -174,7 +178,7 @@ impl Auth {
         Ok(Some(Self {
             secret: secret.to_owned(),
             map: read.text("auth-secret-type") == Some("auth-map"),
-            challenge: challenge.parse().map_err(|_| "annotation auth-realm is invalid")?,
+            challenge: headers::value(&challenge).ok_or("annotation auth-realm is invalid")?,
         }))
     }
 }

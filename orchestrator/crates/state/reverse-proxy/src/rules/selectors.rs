@@ -7,7 +7,7 @@ use base::regex::Regex;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
 
-use crate::message::headers::cookie;
+use crate::message::headers::{self, cookie};
 use crate::message::protocol::Scheme;
 use crate::rules::budget::Allowance;
 use crate::rules::reader::Reader;
@@ -78,7 +78,7 @@ impl Affinity {
         let name = &self.name;
         let path = self.path.as_deref().unwrap_or("/");
         let secure = if self.secure || scheme == Scheme::Https { "; Secure" } else { "" };
-        format!("{name}={id}; Path={path}{}{secure}; HttpOnly", self.attributes).parse().ok()
+        headers::value(&format!("{name}={id}; Path={path}{}{secure}; HttpOnly", self.attributes))
     }
 }
 

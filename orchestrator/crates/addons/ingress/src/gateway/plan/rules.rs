@@ -258,9 +258,17 @@ fn number(value: &Value) -> Option<u32> {
     u32::try_from(value.as_u64()?).ok()
 }
 
-/// A method, or the name or the value of a header.
+/// A method, or the name of a header.
 fn parsed<T: std::str::FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("{text:?} has a character that HTTP does not allow there"))
+    text.parse().map_err(|_| not_allowed(text))
+}
+
+fn header_value(text: &str) -> Result<HeaderValue, String> {
+    HeaderValue::from_bytes(text.as_bytes()).map_err(|_| not_allowed(text))
+}
+
+fn not_allowed(text: &str) -> String {
+    format!("{text:?} has a character that HTTP does not allow there")
 }
 
 fn timeouts(spec: &Value) -> Result<Timeouts, String> {
@@ -279,7 +287,7 @@ fn timeouts(spec: &Value) -> Result<Timeouts, String> {
 
 fn headers(spec: &Value) -> Result<HeaderModifier, String> {
     let pairs = |field: &str| -> Result<Vec<(HeaderName, HeaderValue)>, String> {
-        let pair = |entry| Ok((parsed(text(entry, "name"))?, parsed(text(entry, "value"))?));
+        let pair = |entry| Ok((parsed(text(entry, "name"))?, header_value(text(entry, "value"))?));
         list(&spec[field]).iter().map(pair).collect()
     };
     let remove = list(&spec["remove"]).iter().filter_map(Value::as_str).map(parsed);
