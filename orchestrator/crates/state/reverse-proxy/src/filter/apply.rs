@@ -144,7 +144,7 @@ pub(crate) fn url(scheme: Scheme, host: &str, port: u16, target: &str) -> String
 }
 
 fn redirect(status: StatusCode, location: &str) -> Result<Option<Reply>, StatusCode> {
-    Ok(Some(with(plain(status), header::LOCATION, headers::value(&location).ok_or(BAD)?)))
+    Ok(Some(with(plain(status), header::LOCATION, headers::value(location).ok_or(BAD)?)))
 }
 
 impl HeaderModifier {
