@@ -33,7 +33,12 @@ carry() {
   strip -o "$root$place" "$program" 2>/dev/null || cp "$program" "$root$place"
   chmod 755 "$root$place"
   { ldd "$program" 2>/dev/null | grep -oE '/[^ ]+' || true; } | while read -r library; do
-    [ -e "$root$library" ] || install -D "$(readlink -f "$library")" "$root$library"
+    # The guest has no ld.so.cache, so it looks only in the system's folders.
+    case $library in
+      /lib* | /usr/lib*) place=$library ;;
+      *) place=/usr/lib/${library##*/} ;;
+    esac
+    [ -e "$root$place" ] || install -D "$(readlink -f "$library")" "$root$place"
   done
 }
 

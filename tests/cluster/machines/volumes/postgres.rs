@@ -21,7 +21,8 @@ const MAKE_LAYER: &str = r#"
     mkdir -p layer/bin layer/etc layer/tmp; chmod 1777 layer/tmp
     files=$(for name in postgres initdb psql pgbench pg_isready; do echo $1/bin/$name; done
         for name in plpgsql dict_snowball amcheck; do echo $1/lib/$name.so; done)
-    cp -rL --parents $files $(ldd $files | grep -o '[[:space:]]/[^ ]*' | sort -u) /usr/share/postgresql layer
+    cp -rL --parents $files $(ldd $1/bin/postgres | grep -o '/[^ ]*/ld-[^ ]*') /usr/share/postgresql layer
+    cp -L $(ldd $files | grep -o '=> /[^ ]*' | cut -c4- | sort -u) layer/usr/lib
     cp /bin/busybox layer/bin; ln -s busybox layer/bin/sh; ln -s $1/bin/* layer/bin
     echo postgres:x:999:999::/tmp:/bin/sh >layer/etc/passwd
     tar -C layer -cf layer.tar .; rm -r layer; sha256sum layer.tar"#;
