@@ -174,7 +174,7 @@ fn lines_wait_while_the_sink_is_at_fault(late: &mut LateLines<'_>) {
     let cluster = late.cluster;
     let delete_indexes = || request(cluster, "DELETE", "orchestrator-logs-*", None);
     for (path, broken, mended, reason) in [
-        ("_cluster/settings", shards(1), shards(1000), "maximum shards open"),
+        ("_cluster/settings", shards(1), shards(1000), "shards open"),
         ("_index_template/own", pipeline, template(json!({})), "pipeline with id [gone]"),
         ("_index_template/own", mapping, template(json!({})), "failed to parse field [host]"),
     ] {
