@@ -207,8 +207,9 @@ class Build:
         def fill(root: Path) -> None:
             target = root / SITE_PACKAGES
             options = ["--python-version=3.11", "--only-binary=:all:", "--no-warn-conflicts"]
-            pip = [sys.executable, "-m", "pip", "install", "--quiet", f"--target={target}"]
-            run(*pip, *options, *packages.split())
+            # pip chooses conditional dependencies for the Python that it runs with.
+            pip = [sys.executable, "-m", "pip", "--python=/usr/bin/python3", "install", "--quiet"]
+            run(*pip, f"--target={target}", *options, *packages.split())
             for script in target.glob("bin/*"):
                 text = re.sub("^#!.*", "#!/usr/bin/python3", script.read_text())
                 write_files(root, {f"usr/local/bin/{script.name}": text})
