@@ -49,6 +49,9 @@ pub struct Request {
     /// Without `version`, the newest backup at or before this time is read.
     #[serde(default, skip_serializing_if = "is_default", with = "optional_time")]
     pub at: Option<Timestamp>,
+    /// The URL of the backup location to read, if that is not the cluster's own.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub location: Option<String>,
     /// Pods without a controller may be deleted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub force: bool,

@@ -103,6 +103,7 @@ fn entry_of(volume: &str, version: Version) -> Entry {
         source: String::new(),
         bytes: version.bytes,
         bytes_added: version.bytes_added,
+        ..Files::default()
     };
     Entry::new("", origin.unwrap_or(Origin::Other), version.time, Content::Files(files))
 }

@@ -72,6 +72,14 @@ pub struct Files {
     pub source: String,
     pub bytes: u64,
     pub bytes_added: u64,
+    /// Shared by the versions that were taken in one pause of their pods.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set: Option<String>,
+    /// The number of versions in the `set`.
+    pub set_size: u32,
+    /// The PersistentVolumeClaim as it was: its name, labels, annotations and spec.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claim_object: Option<serde_json::Value>,
 }
 
 /// Why a version was made. Retention counts the versions of each origin apart.
