@@ -90,6 +90,7 @@ pub async fn run_with(
         is_flow_control_disabled: options.is_flow_control_disabled,
         guard: Some(guard),
         images: None,
+        backups: None,
         compatibility: ::apiserver::Compatibility::default(),
         bootstrapped: Default::default(),
     };

@@ -236,6 +236,7 @@ fn config(pki: &Pki, listener: TcpListener, node: &store::Node) -> apiserver::Co
         is_flow_control_disabled: false,
         guard: None,
         images: None,
+        backups: None,
         compatibility: apiserver::Compatibility::default(),
         bootstrapped: Default::default(),
     }

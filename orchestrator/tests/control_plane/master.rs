@@ -162,6 +162,7 @@ impl Masters {
             is_flow_control_disabled: false,
             guard: None,
             images: None,
+            backups: None,
             compatibility: apiserver::Compatibility::default(),
             bootstrapped: Default::default(),
         }

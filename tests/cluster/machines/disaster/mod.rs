@@ -2,6 +2,7 @@
 
 mod all_machines;
 mod moments;
+mod past;
 mod settings;
 mod steps;
 

@@ -58,6 +58,7 @@ use super::{
 pub(crate) struct Server {
     pub(crate) registry: Registry,
     pub(crate) history: registry::history::History,
+    pub(crate) backups: Option<Arc<dyn super::Backups>>,
     pub(crate) credentials: super::Credentials,
     pub(crate) machines: Arc<super::machines::Machines>,
     pub(crate) registrar: Option<join::Registrar>,

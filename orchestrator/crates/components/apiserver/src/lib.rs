@@ -93,6 +93,7 @@ pub use self::aggregator::{ExtensionTrust, FrontProxy, extension_trust};
 pub use self::audit::Audit;
 pub use self::bearer::StaticToken;
 pub use self::credentials::Credentials;
+pub use self::history::{BackedUpObjects, Backups};
 pub use self::oidc::{Oidc, OidcConfig};
 pub use self::tls::{BadTls, Pem};
 
@@ -150,6 +151,8 @@ pub struct Config {
     pub guard: Option<Guard>,
     /// Where pushed images are kept; without it none are taken.
     pub images: Option<pushed_images::Config>,
+    /// The source of objects from before the history.
+    pub backups: Option<Arc<dyn Backups>>,
     /// How far the server stands in for kube-apiserver.
     pub compatibility: Compatibility,
     /// Becomes true once the built-in objects are written.
@@ -239,6 +242,7 @@ async fn serve(
     let server = Arc::new(dispatch::Server {
         registry: config.registry.validated_by(guard(authorizer.clone())),
         history,
+        backups: config.backups,
         credentials: credentials.clone(),
         machines: machines.clone(),
         registrar: config.registrar,

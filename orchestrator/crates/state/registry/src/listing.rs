@@ -23,7 +23,7 @@ use super::options::{ListEnd, ListOptions, Match};
 use super::{Encoded, Item, Registry, codec, compact, convert, key, summary};
 use api::validate::error::Path;
 use api::{Key, Kind, Object, Selector, Status};
-use store_client::{Entry, Range, RangeResponse, StoreError};
+use store_client::{Entry, Range, RangeResponse, Store, StoreError};
 
 /// Objects in the first read, before their size is known: this many of the largest fit one
 /// response.
@@ -84,6 +84,8 @@ impl ContinueToken {
 #[derive(Debug, Clone)]
 pub struct Listing {
     registry: Registry,
+    /// The registry's store, or one with the objects of a backup.
+    store: Store,
     kind: Kind,
     selector: Selector,
     /// The keys of the list begin with this.
@@ -140,7 +142,7 @@ impl Registry {
         kind: &Kind,
         namespace: Option<&str>,
         options: &ListOptions,
-        past: Option<i64>,
+        past: Option<(&Store, i64)>,
     ) -> Result<Listing, Status> {
         let token = options.continue_token.as_deref().map(ContinueToken::decode).transpose()?;
         let constraint = revision_constraint(options)?;
@@ -153,6 +155,7 @@ impl Registry {
         let topic = Topic::of(kind, namespace, &options.selector);
         let mut listing = Listing {
             registry: self.clone(),
+            store: past.map_or_else(|| self.store(), |(store, _)| store).clone(),
             kind: kind.clone(),
             selector: options.selector.clone(),
             prefix,
@@ -173,7 +176,7 @@ impl Registry {
         };
 
         match past {
-            Some(revision) => listing.revision = revision,
+            Some((_, revision)) => listing.revision = revision,
             None => listing.check_expiry().await?,
         }
         match single_key(kind, namespace, options) {
@@ -308,7 +311,7 @@ impl Listing {
 
     async fn read_one(&mut self, key: &Key) -> Result<(), Status> {
         let range = Range { revision: self.revision, ..Range::key(key::object(&self.kind, key)) };
-        let response = self.registry.store().range(&range).await;
+        let response = self.store.range(&range).await;
         self.accept_page(response.map_err(|error| codec::store_error(&error))?).await
     }
 
@@ -399,7 +402,7 @@ impl Listing {
     async fn read_stored(&mut self) -> Result<(), Status> {
         let limit = i64::try_from(self.needed().min(self.read)).unwrap_or(i64::MAX);
         let mut range = Range { limit, ..self.rest() };
-        let response = self.registry.store().page(&mut range).await;
+        let response = self.store.page(&mut range).await;
         let response = response.map_err(|error| self.refusal(&error))?;
         let bytes: usize = response.entries.iter().map(|entry| entry.value.len()).sum();
         let fitting = READ_BYTES * response.entries.len() / bytes.max(1);

@@ -16,7 +16,7 @@
 //! | `facts`, [`coverage`], `gauges` | what is saved, for `status` and the metrics |
 //! | `plan`, `scheduler`, `save` | decides what is due, and saves it |
 //! | `prune`, `audit` | deletes what has expired; notices what has vanished |
-//! | `sources` | finds and reads versions for a restore |
+//! | `sources`, `lineage` | finds and reads versions for a restore, also in a former place |
 //! | `last_backup` | corrects the time that a volume shows, after a change of the place |
 
 pub mod volume;
@@ -35,6 +35,7 @@ mod save;
 mod prune;
 mod audit;
 mod sources;
+mod lineage;
 mod last_backup;
 #[cfg(test)]
 mod tests;
@@ -47,6 +48,7 @@ use registry::Registry;
 
 pub use self::facts::{Facts, Report, volumes};
 pub use self::gauges::export_metrics;
+pub use self::lineage::Lineage;
 pub use self::lock::{Lock, release_locks};
 pub use self::open::KnownPlace;
 pub use self::place::{Place, Protection, Repositories};

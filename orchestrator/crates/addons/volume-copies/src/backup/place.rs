@@ -51,6 +51,12 @@ impl Place {
         Self { location, protection, passphrase_file, derived: Arc::default() }
     }
 
+    /// The file beside the passphrase that may hold an earlier one, and this place with that.
+    pub(crate) fn with_former_passphrase(&self) -> Option<(PathBuf, Self)> {
+        let file = self.passphrase_file.as_ref()?.with_added_extension("former");
+        Some((file.clone(), Self::new(self.location.clone(), self.protection, Some(file))))
+    }
+
     /// The path or URL of the place.
     pub fn url(&self) -> String {
         self.location.url("")

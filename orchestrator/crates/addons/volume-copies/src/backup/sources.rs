@@ -1,7 +1,8 @@
 //! Finds and reads the versions that a cluster can restore: those in the place of its backups, and
-//! those in the place that it was restored from.
+//! those in the place that it was restored from. A request may name [another](Sources::at).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow};
 use jiff::Timestamp;
@@ -22,7 +23,13 @@ pub struct Sources {
     pub backups: Option<Result<Backups, String>>,
     /// The source of the last restore, with its [id](catalog::RestoredFrom::place_id).
     pub restored_from: Option<(Result<Place, String>, Option<String>)>,
+    pub place_at: Arc<PlaceAt>,
+    /// The entries of a place that a request has named. Otherwise the store has them.
+    pub catalog: Option<Vec<Entry>>,
 }
+
+/// The place at a URL, with this master's credentials and passphrase.
+pub(crate) type PlaceAt = dyn Fn(&str) -> anyhow::Result<Place> + Send + Sync;
 
 impl Sources {
     pub fn is_empty(&self) -> bool {
@@ -32,6 +39,10 @@ impl Sources {
     /// The versions of volumes and images, oldest first.
     #[tasks::boxed]
     pub async fn entries(&self) -> anyhow::Result<Vec<Entry>> {
+        if let Some(entries) = &self.catalog {
+            return Ok(entries.clone());
+        }
+
         let mut own = Vec::new();
         if let Some(backups) = &self.backups {
             let backups = usable(backups)?;
@@ -172,6 +183,6 @@ impl Sources {
     }
 }
 
-fn usable<T>(configured: &Result<T, String>) -> anyhow::Result<&T> {
+pub(super) fn usable<T>(configured: &Result<T, String>) -> anyhow::Result<&T> {
     configured.as_ref().map_err(|why| anyhow!("{why}"))
 }

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -120,16 +121,19 @@ impl Master {
         backups: anyhow::Result<Option<Backups>>,
     ) -> anyhow::Result<Sources> {
         let describe = |error: anyhow::Error| format!("{error:#}");
-        let places = &self.flags.places;
-        let restored_from = RestoredFrom::read(store).await?.map(|source| {
-            let location = places.location_at(source.url.as_ref());
-            let place = location.and_then(|location| places.place_in(location, &self.data_dir));
-            (place.map_err(describe), source.place_id)
-        });
+        let places = self.flags.places.clone();
+        let data_dir = self.data_dir.clone();
+        let place_at =
+            move |url: &str| places.place_in(places.location_at(url.as_ref())?, &data_dir);
+        let restored_from = RestoredFrom::read(store)
+            .await?
+            .map(|source| (place_at(&source.url).map_err(describe), source.place_id));
         Ok(Sources {
             store: store.clone(),
             backups: backups.map_err(describe).transpose(),
             restored_from,
+            place_at: Arc::new(place_at),
+            catalog: None,
         })
     }
 

@@ -11,6 +11,7 @@
 //! | `stage` | prepares a data directory from it, which [`host::swap`] puts in place |
 //! | `lost`, `inherit`, `restored_volumes`, `settings` | what becomes of machines, catalog, volumes and the files outside it |
 //! | `reset` | restores from the master's own store |
+//! | `unpack` | reads the objects of an earlier moment beside the running cluster, for `rewind` |
 
 mod args;
 mod master;
@@ -32,6 +33,7 @@ mod wireguard;
 mod restored_volumes;
 mod settings;
 mod reset;
+mod unpack;
 #[cfg(test)]
 mod fencing_tests;
 

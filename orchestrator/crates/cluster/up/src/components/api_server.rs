@@ -39,6 +39,7 @@ pub(crate) struct OnMaster {
     /// Refuses writes on a full disk.
     pub(crate) guard: Option<apiserver::Guard>,
     pub(crate) images: Option<pushed_images::Config>,
+    pub(crate) backups: Option<Arc<dyn apiserver::Backups>>,
 }
 
 impl ApiServer<'_> {
@@ -90,6 +91,7 @@ impl ApiServer<'_> {
             is_flow_control_disabled: flags.flow_control.is_disabled(),
             guard: master.guard,
             images: master.images,
+            backups: master.backups,
             compatibility: apiserver::Compatibility {
                 is_resource_metrics_disabled: master.is_metrics_server_disabled,
                 ..Default::default()

@@ -131,6 +131,7 @@ fn config(
         is_flow_control_disabled: !arguments.enable_priority_and_fairness,
         guard: None,
         images: None,
+        backups: None,
         compatibility: features::compatibility(policy)?,
         bootstrapped: watch::Sender::new(false),
     })

@@ -123,6 +123,7 @@ impl Setup<'_> {
         let local = self.backups.apply_flags(progress).await?;
         // Not supervised: the service shares its state with the store's continuous backup.
         control.spawn("backups", Arc::clone(self.backups).run(local, of_controllers.separate()));
+        control.spawn("backup reader", Arc::clone(self.backups).serve_past(context.separate()));
         let pods = self.ranges.cluster.primary();
         monitoring::start_discovery(control, context.separate().into(), pods, self.absent_jobs());
         if self.membership.settings.is_disabled(Addon::Dns) {
@@ -224,6 +225,7 @@ impl Setup<'_> {
                     .has_embedded_store()
                     .then(|| reserve::guard(&config.node_name, &config.data_dir)),
                 images: Some(pushed_images::registry(config)),
+                backups: Some(self.backups.clone()),
             },
         };
         server.start(&stages.front, registry.clone(), share(&listeners.api)?)?;

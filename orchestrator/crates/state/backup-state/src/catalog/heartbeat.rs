@@ -73,6 +73,14 @@ impl Heartbeat {
         }
     }
 
+    /// When the timeline began, by its name, and rounded up to a second.
+    pub fn began(&self) -> Option<Timestamp> {
+        let time =
+            jiff::civil::DateTime::strptime("%Y%m%dT%H%M%SZ", self.timeline.split_once('-')?.0);
+        let time = jiff::tz::TimeZone::UTC.to_timestamp(time.ok()?).ok()?;
+        time.checked_add(Duration::from_secs(1)).ok()
+    }
+
     /// The running time that has passed since the timeline had this age.
     pub fn since(&self, age: u64) -> Duration {
         Duration::from_secs(self.age.saturating_sub(age))

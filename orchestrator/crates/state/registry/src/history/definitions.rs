@@ -6,14 +6,14 @@ use super::History;
 use crate::{codec, key};
 use api::kinds::{CUSTOM_RESOURCE_DEFINITION, custom};
 use api::{Key, Kind, Object, Status};
-use store_client::Range;
+use store_client::{Range, Store};
 
 impl History {
     /// One served version of each definition that existed at a revision, and is gone.
     #[tasks::boxed]
     pub async fn deleted_kinds(&self, revision: i64) -> Result<Vec<Kind>, Status> {
-        let earlier = self.definition_names(revision).await?;
-        let live = self.definition_names(0).await?;
+        let earlier = definition_names(&self.store, revision).await?;
+        let live = definition_names(self.registry.store(), 0).await?;
 
         let mut kinds = Vec::new();
         for name in earlier.difference(&live) {
@@ -52,14 +52,14 @@ impl History {
             Ok(_) | Err(_) => Ok(None),
         }
     }
+}
 
-    /// The names of all definitions at a revision; 0 is the newest.
-    async fn definition_names(&self, revision: i64) -> Result<BTreeSet<String>, Status> {
-        let prefix = key::prefix(&CUSTOM_RESOURCE_DEFINITION, None);
-        let range = Range { revision, keys_only: true, ..Range::prefix(prefix.clone()) };
-        let found = self.registry.store().range(&range).await;
-        let entries = found.map_err(|error| codec::store_error(&error))?.entries;
-        let names = entries.iter().map(|entry| String::from_utf8_lossy(&entry.key[prefix.len()..]));
-        Ok(names.map(String::from).collect())
-    }
+/// The names of all definitions at a revision; 0 is the newest.
+async fn definition_names(store: &Store, revision: i64) -> Result<BTreeSet<String>, Status> {
+    let prefix = key::prefix(&CUSTOM_RESOURCE_DEFINITION, None);
+    let range = Range { revision, keys_only: true, ..Range::prefix(prefix.clone()) };
+    let found = store.range(&range).await;
+    let entries = found.map_err(|error| codec::store_error(&error))?.entries;
+    let names = entries.iter().map(|entry| String::from_utf8_lossy(&entry.key[prefix.len()..]));
+    Ok(names.map(String::from).collect())
 }

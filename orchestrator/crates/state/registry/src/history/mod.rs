@@ -38,7 +38,7 @@ use self::stamp::Stamp;
 use super::{ListOptions, Listing, Registry, codec, compact, key};
 use api::kinds::NAMESPACE;
 use api::{Key, Kind, Object, Status, time};
-use store_client::{Entry, StoreError};
+use store_client::{Entry, Store, StoreError};
 
 /// How far the clocks of masters may differ. A later time is in the future.
 const CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
@@ -47,6 +47,8 @@ const CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
 #[derive(Debug)]
 pub struct History {
     registry: Registry,
+    /// Where earlier objects are read.
+    store: Store,
     retention: Duration,
     /// The revision of the oldest stamp when it was last looked for; 0 for none.
     oldest: AtomicI64,
@@ -57,7 +59,19 @@ impl History {
     /// are no longer stamped.
     pub fn new(registry: Registry, retention: Duration) -> Self {
         registry.shared.stamps_writes.store(!retention.is_zero(), Ordering::Relaxed);
-        Self { registry, retention, oldest: AtomicI64::new(0) }
+        Self { store: registry.store().clone(), registry, retention, oldest: AtomicI64::new(0) }
+    }
+
+    /// A history that reads objects and definitions at the revisions of `store`, which may hold a
+    /// backup. They are converted by the live cluster's webhooks.
+    #[doc(hidden)]
+    pub fn reading(&self, store: &Store) -> Self {
+        Self {
+            registry: self.registry.clone(),
+            store: store.clone(),
+            retention: self.retention,
+            oldest: AtomicI64::new(0),
+        }
     }
 
     /// How long history is kept while the store has room; zero if it is turned off.
@@ -117,7 +131,7 @@ impl History {
     /// One object as it was at a revision.
     #[tasks::boxed]
     pub async fn get(&self, kind: &Kind, key: &Key, revision: i64) -> Result<Object, Status> {
-        let found = entry_at(self.registry.store(), &key::object(kind, key), revision).await;
+        let found = entry_at(&self.store, &key::object(kind, key), revision).await;
         let found = found.map_err(|error| codec::store_error(&error))?;
         self.decode(kind, &found.ok_or_else(|| Status::not_found(kind, &key.name))?).await
     }
@@ -131,7 +145,7 @@ impl History {
         options: &ListOptions,
         revision: i64,
     ) -> Result<Listing, Status> {
-        self.registry.listing_at(kind, namespace, options, Some(revision)).await
+        self.registry.listing_at(kind, namespace, options, Some((&self.store, revision))).await
     }
 
     /// The revision at which today's namespace of this name was created; without one, the newest.

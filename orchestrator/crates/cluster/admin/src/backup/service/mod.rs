@@ -10,6 +10,7 @@ mod scheduled;
 mod keys;
 mod continuous;
 mod report;
+mod past;
 
 use std::future::pending;
 use std::sync::Arc;
@@ -47,6 +48,7 @@ pub struct Service {
     report: Mutex<Report>,
     sources: watch::Sender<Option<Sources>>,
     continuous: continuous::State,
+    past: past::State,
 }
 
 /// The work for one version of the settings.
@@ -68,6 +70,7 @@ impl Service {
             report: Mutex::default(),
             sources: watch::Sender::new(None),
             continuous: continuous::State::default(),
+            past: past::State::default(),
         })
     }
 

@@ -1,4 +1,5 @@
-//! The past of objects, from the registry's [`History`](registry::history::History).
+//! The past of objects, from the registry's [`History`](registry::history::History) or, if the
+//! request [asks for it](moment), from a backup.
 //!
 //! ```text
 //! /orchestrator/v1/history          the times that can be read
@@ -11,12 +12,16 @@
 //! reach back only to its creation, and a node reads no history at all: it may read a Secret only
 //! while one of its pods needs it.
 
+mod moment;
+
 use http::header::USER_AGENT;
 use http::request::Parts;
 use http::{Response, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+pub use self::moment::{BackedUpObjects, Backups};
+use self::moment::{Moment, asks_for_backups};
 use super::dispatch::{AuthorizedRequest, Server};
 use super::limits::Permit;
 use super::negotiate::Form;
@@ -62,10 +67,26 @@ pub(crate) async fn window(
     });
 
     if let Some(at) = query.get("at") {
-        let revision = revision_at(server, actor, at).await?;
+        let at = parse_time(at)?;
+        if asks_for_backups(query) {
+            // Only who could rewind a namespace may set the master to work.
+            let namespace = query.get("namespace").unwrap_or_default();
+            let list = Attributes {
+                verb: "list",
+                resource: "configmaps",
+                namespace,
+                ..Default::default()
+            };
+            server.authorizer.require(actor, &list).await?;
+        }
+
         let _turn = server.limits.pools.past_read_permit(actor).await;
-        let kinds = server.history.deleted_kinds(revision).await?;
+        let moment = Moment::find(server, actor, query, at).await?;
+        let kinds = moment.history.deleted_kinds(moment.revision).await?;
         window["deletedResources"] = kinds.iter().map(describe).collect();
+        if let Some(BackedUpObjects { time, location, .. }) = moment.backup {
+            window["backup"] = json!({"time": time::micros(time), "location": location});
+        }
     }
     Ok(respond::value(StatusCode::OK, &window, Encoding::JSON))
 }
@@ -125,37 +146,45 @@ pub(crate) async fn handle(
     server: &Server,
     request: AuthorizedRequest,
 ) -> Result<Response<Body>, Status> {
-    let kind = &find_kind(server, &request).await?;
-    resource::check_scope(kind, &request)?;
-    let first_revision = first_revision(server, &request).await?;
-    let turn = server.limits.pools.past_read_permit(&request.actor).await;
     let Some(Past::At(text)) = &request.target.past else {
+        let kind = &find_kind(server, &request, None).await?;
+        resource::check_scope(kind, &request)?;
+        let first_revision = first_revision(server, &request).await?;
+        let _turn = server.limits.pools.past_read_permit(&request.actor).await;
         return changes(server, kind, &request, first_revision).await;
     };
     let at = parse_time(text)?;
     if request.query.get("resourceVersion").is_some_and(|version| version != "0") {
         return Err(Status::bad_request("a time and a resourceVersion exclude each other"));
     }
-    match read_at(server, kind, &request, at, first_revision, turn).await {
+
+    let turn = server.limits.pools.past_read_permit(&request.actor).await;
+    let moment = Moment::find(server, &request.actor, &request.query, at).await?;
+    let kind = &find_kind(server, &request, Some(&moment)).await?;
+    resource::check_scope(kind, &request)?;
+    match read_at(server, kind, &request, at, &moment, turn).await {
         Err(status) if status.is_expired() => Err(server.history.gone(at).await),
         done => done,
     }
 }
 
-/// The kind of a request: today's, or else the one that a deleted CRD defined at the time.
-async fn find_kind(server: &Server, request: &AuthorizedRequest) -> Result<Kind, Status> {
-    let Target { group, version, resource, past, .. } = &request.target;
+/// The kind of a request: today's, or else the one that a deleted CRD defined at the moment.
+async fn find_kind(
+    server: &Server,
+    request: &AuthorizedRequest,
+    moment: Option<&Moment>,
+) -> Result<Kind, Status> {
+    let Target { group, version, resource, .. } = &request.target;
     let kinds = server.registry.catalog().now();
     if let Some(kind) = kinds.find(group, version, resource).filter(|kind| kind.served) {
         return Ok(kind.clone());
     }
 
     let name = format!("{resource}.{group}");
-    if let Some(Past::At(at)) = past {
-        let revision = revision_at(server, &request.actor, at).await?;
-        if let Some(kind) = server.history.earlier_kind(&name, version, revision).await? {
-            return Ok(kind);
-        }
+    if let Some(Moment { history, revision, .. }) = moment
+        && let Some(kind) = history.earlier_kind(&name, version, *revision).await?
+    {
+        return Ok(kind);
     }
 
     let name = name.trim_end_matches('.');
@@ -173,6 +202,21 @@ async fn first_revision(server: &Server, request: &AuthorizedRequest) -> Result<
         }
         _ => Ok(0),
     }
+}
+
+/// The rule of [`first_revision`] for a backup, whose revisions may be of before a restore.
+async fn check_backup(
+    server: &Server,
+    request: &AuthorizedRequest,
+    moment: &Moment,
+) -> Result<(), Status> {
+    let Some(namespace) = &request.target.namespace else { return Ok(()) };
+    if moment.has_namespace(server, namespace).await?
+        || is_allowed_everywhere(server, request).await?
+    {
+        return Ok(());
+    }
+    Err(Status::bad_request(format!("namespace {namespace:?} was created after that time")))
 }
 
 /// Refuses a list or a watch at a `revision` before [`first_revision`]. On the 410 clients list anew.
@@ -214,28 +258,36 @@ async fn read_at(
     kind: &Kind,
     request: &AuthorizedRequest,
     at: Timestamp,
-    first_revision: i64,
+    moment: &Moment,
     turn: Permit,
 ) -> Result<Response<Body>, Status> {
+    let first_revision = if moment.backup.is_some() {
+        check_backup(server, request, moment).await?;
+        0
+    } else {
+        first_revision(server, request).await?
+    };
+
     let format = ResponseFormat::of_subresource(request, kind, Subresource::Main)?.at(at);
     if request.verb == "get" {
         let key = resource::key(kind, request)?;
-        let revision = server.history.revision_at(at).await?;
-        if revision < first_revision {
+        if moment.revision < first_revision {
             return Err(Status::not_found(kind, &key.name));
         }
-        let object = server.history.get(kind, &key, revision).await?;
+        let object = moment.history.get(kind, &key, moment.revision).await?;
         return Ok(respond::value(StatusCode::OK, &format.one(kind, object), format.encoding));
     }
+
     let options = ListOptions { cached: false, ..options::list(kind, &request.query)? };
     let revision = match options.continue_token.as_deref().map(ContinueToken::decode).transpose()? {
-        Some(ContinueToken { revision: revision @ 1.., .. }) => revision,
-        _ => server.history.revision_at(at).await?,
+        // A backup's store has only one revision, which differs each time that it is unpacked.
+        Some(ContinueToken { revision: revision @ 1.., .. }) if moment.backup.is_none() => revision,
+        _ => moment.revision,
     };
     // A namespace is empty at the revision of its creation.
     let namespace = request.target.namespace.as_deref();
     let revision = revision.max(first_revision);
-    let listing = server.history.listing(kind, namespace, &options, revision).await?;
+    let listing = moment.history.listing(kind, namespace, &options, revision).await?;
     list::send(server, &request.actor, kind, (listing, Some(turn)), format).await
 }
 
