@@ -139,6 +139,16 @@ pub(crate) fn files(dir: &Path) -> io::Result<Vec<Listed>> {
     listed.collect()
 }
 
+/// The files in `dir` and below, named by their paths in it. The system ends a loop of links.
+pub(crate) fn all_files(dir: &Path) -> io::Result<Vec<Listed>> {
+    let mut all = files(dir)?;
+    for folder in folders(dir)? {
+        let inner = all_files(&dir.join(&folder))?.into_iter();
+        all.extend(inner.map(|file| Listed { name: format!("{folder}/{}", file.name), ..file }));
+    }
+    Ok(all)
+}
+
 pub(crate) fn folders(dir: &Path) -> io::Result<Vec<String>> {
     let folders = entries(dir)?.into_iter().filter(|(_, metadata)| metadata.is_dir());
     Ok(folders.map(|(name, _)| name).collect())

@@ -5,12 +5,14 @@
 
 pub mod encryption;
 pub mod folder;
+mod patience;
 pub mod s3;
 
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 // A boxed future is compiled once, in this crate, and not in each one that awaits it.
@@ -20,7 +22,23 @@ use jiff::Timestamp;
 
 use self::encryption::Passphrase;
 use self::folder::Folder;
+use self::patience::Patience;
 use self::s3::Bucket;
+
+/// Whether a request to a bucket has failed in a way that passes by itself: with a status 5xx or
+/// 429, a timeout, or a connection that was refused or broke. No failure of a folder counts.
+pub fn is_passing(error: &anyhow::Error) -> bool {
+    let failure = error.chain().find_map(|cause| cause.downcast_ref::<s3::Failure>());
+    failure.is_some_and(|failure| failure.is_passing)
+}
+
+/// Whether a deletion or a write has failed because it is forbidden, as by a lock or a policy.
+pub fn is_refusal(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| {
+        cause.downcast_ref::<s3::Failure>().is_some_and(|failure| failure.is_refusal)
+            || cause.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::PermissionDenied)
+    })
+}
 
 /// A file in a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,6 +83,16 @@ impl Location {
         match &mut self {
             Self::Folder(folder) => folder.passphrase = passphrase,
             Self::S3(bucket) => bucket.passphrase = passphrase,
+        }
+        self
+    }
+
+    /// For restores: each read and listing, here and in the folders below, is repeated for up to 15
+    /// minutes while its failure [is passing](is_passing). `report` gets a line before each pause.
+    #[doc(hidden)]
+    pub fn patient(mut self, report: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        if let Self::S3(bucket) = &mut self {
+            bucket.patience = Some(Patience(Arc::new(report)));
         }
         self
     }
@@ -185,6 +213,21 @@ impl Location {
         Ok(files)
     }
 
+    /// The files in this folder and in all below it, sorted by their names, such as `data/00/file`.
+    /// A bucket gets one request for each thousand.
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn list_all(&self) -> anyhow::Result<Vec<Listed>> {
+        let mut files = match self {
+            Self::Folder(folder) => {
+                on_disk(folder, "list", "", |_, path| folder::all_files(path)).await
+            }
+            Self::S3(bucket) => bucket.list_all().await,
+        }?;
+        files.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(files)
+    }
+
     /// The names of the folders directly in this one, sorted. On a disk they may be empty.
     #[boxed]
     pub async fn folders(&self) -> anyhow::Result<Vec<String>> {
@@ -274,6 +317,10 @@ mod tests {
         assert!(location.list().await?.is_empty());
         let listed = location.below("a").list().await?;
         assert_eq!(Vec::from_iter(listed.iter().map(|it| (&*it.name, it.size))), [("b", 6)]);
+        assert_eq!(
+            location.list_all().await?,
+            [Listed { name: "a/b".into(), ..listed[0].clone() }]
+        );
         assert_eq!(location.get_range("a/b", 1..3).await?, "ec");
         let short = location.get_range("a/b", 1..1 << 60).await.expect_err("has six bytes");
         assert!(short.to_string().ends_with("a/b is cut short"), "{short}");

@@ -2,6 +2,7 @@
 
 mod connector;
 mod credentials;
+mod failure;
 mod role;
 #[cfg(test)]
 mod tests;
@@ -10,24 +11,29 @@ use std::io::Write as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use bytes::Bytes;
 use jiff::Timestamp;
 use object_store::aws::{
     AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialProvider, Checksum,
 };
+use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path as Key;
 use object_store::{Error, ListResult, MultipartUpload, RetryConfig, StaticCredentialProvider};
-use object_store::{ObjectStore as _, ObjectStoreExt as _, PutMode};
+use object_store::{ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutMode};
 use tokio::io::AsyncReadExt as _;
 use url::Url;
 
 use self::connector::Connector;
 pub use self::credentials::{AccessKey, KeyFile, Sensitive};
+pub(crate) use self::failure::Failure;
+use self::failure::{has_code, plain};
 pub use self::role::{Environment, Role};
 use crate::encryption::Passphrase;
+use crate::patience::Patience;
 use crate::{Listed, boxed};
 
 /// The smallest part that S3 takes.
@@ -70,12 +76,21 @@ pub struct Bucket {
     client: AmazonS3,
     /// For buckets that ask for checksums; not every compatible server takes them.
     with_checksums: AmazonS3,
+    quirks: Arc<Quirks>,
     role: Option<Arc<Role>>,
     name: String,
     /// Without a slash at either end.
     folder: String,
     /// Used by [`crate::Location`]; the methods here move bytes as they are.
     pub(crate) passphrase: Option<Passphrase>,
+    pub(crate) patience: Option<Patience>,
+}
+
+/// What a server's refusals have shown. All clones of a client share it, so each is refused once.
+#[derive(Debug, Default)]
+struct Quirks {
+    demands_checksums: AtomicBool,
+    lacks_conditions: AtomicBool,
 }
 
 impl Bucket {
@@ -102,8 +117,10 @@ impl Bucket {
                 config,
                 connector,
             )?,
+            quirks: Arc::default(),
             role,
             passphrase: None,
+            patience: None,
             name: config.bucket.clone(),
             folder: Key::parse(&config.folder).map_err(plain).context("bad S3 folder")?.into(),
         })
@@ -132,22 +149,60 @@ impl Bucket {
         format!("s3://{}/{}{separator}{name}", self.name, self.folder)
     }
 
+    /// Sends a request that changes nothing, and repeats it if this client is patient.
+    async fn read<T, F>(&self, verb: &str, name: &str, request: impl Fn() -> F) -> anyhow::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        let attempt = || async {
+            self.assume_role().await?;
+            let answer = request().await.map_err(plain);
+            answer.with_context(|| format!("cannot {verb} {}", self.url(name)))
+        };
+        match &self.patience {
+            Some(patience) => patience.repeat(attempt).await,
+            None => attempt().await,
+        }
+    }
+
     async fn listing(&self) -> anyhow::Result<ListResult> {
-        self.assume_role().await?;
-        let found = self.client.list_with_delimiter(Some(&self.key("")?)).await.map_err(plain);
-        found.with_context(|| format!("cannot list {}", self.url("")))
+        let folder = self.key("")?;
+        self.read("list", "", || self.client.list_with_delimiter(Some(&folder))).await
+    }
+
+    fn listed(&self, object: &ObjectMeta) -> Option<Listed> {
+        let path = object.location.as_ref().strip_prefix(&self.folder)?;
+        // Some tools mark a folder with an empty object, which is no file in it.
+        let name = Some(path.trim_start_matches('/')).filter(|name| !name.is_empty())?;
+        let created = Timestamp::from_second(object.last_modified.timestamp()).ok()?;
+        Some(Listed { name: name.into(), location: self.url(name), size: object.size, created })
     }
 
     /// The files directly in the folder.
     #[boxed]
     pub async fn list(&self) -> anyhow::Result<Vec<Listed>> {
         let found = self.listing().await?;
-        let listed = found.objects.iter().filter_map(|object| {
-            let name = object.location.filename()?;
-            let created = Timestamp::from_second(object.last_modified.timestamp()).ok()?;
-            Some(Listed { name: name.into(), location: self.url(name), size: object.size, created })
-        });
-        Ok(listed.collect())
+        Ok(found.objects.iter().filter_map(|object| self.listed(object)).collect())
+    }
+
+    pub(crate) async fn list_all(&self) -> anyhow::Result<Vec<Listed>> {
+        let mut files = Vec::new();
+        let mut pages = vec![(self.key("")?, None)];
+        while let Some((folder, page_token)) = pages.pop() {
+            let prefix = (!folder.as_ref().is_empty()).then(|| format!("{folder}/"));
+            let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
+            let request = || self.client.list_paginated(prefix.as_deref(), options.clone());
+            let page = self.read("list", "", request).await?;
+            files.extend(page.result.objects.iter().filter_map(|object| self.listed(object)));
+
+            // A server that groups by folders unasked must not hide their files.
+            let inner = page.result.common_prefixes.into_iter().filter(|inner| *inner != folder);
+            pages.extend(inner.map(|inner| (inner, None)));
+            if page.page_token.is_some() {
+                pages.push((folder, page.page_token));
+            }
+        }
+        Ok(files)
     }
 
     pub(crate) async fn folders(&self) -> anyhow::Result<Vec<String>> {
@@ -171,68 +226,66 @@ impl Bucket {
             return Ok(false);
         }
 
-        let is_unsupported =
-            |Refusal { code, .. }: &Refusal| CONDITION_UNSUPPORTED.contains(&&**code);
-        match self.write(name, &Content::IfAbsent(content.clone())).await {
-            Ok(()) => Ok(true),
-            Err(error) if error.is::<AlreadyExists>() => Ok(false),
-            Err(error) if error.downcast_ref().is_some_and(is_unsupported) => {
-                // Reading it back shows most races with another writer.
-                self.put(name, content.clone()).await?;
-                Ok(self.get(name).await? == Some(content))
+        if !self.quirks.lacks_conditions.load(Relaxed) {
+            match self.write(name, &Content::IfAbsent(content.clone())).await {
+                Ok(()) => return Ok(true),
+                Err(error) if error.is::<AlreadyExists>() => return Ok(false),
+                Err(error) if has_code(&error, &CONDITION_UNSUPPORTED) => {}
+                Err(error) => return Err(error),
             }
-            Err(error) => Err(error),
         }
+
+        self.put(name, content.clone()).await?;
+        self.quirks.lacks_conditions.store(true, Relaxed);
+        // Reading it back shows most races with another writer.
+        Ok(self.get(name).await? == Some(content))
     }
 
     async fn write(&self, name: &str, content: &Content<'_>) -> anyhow::Result<()> {
         self.assume_role().await?;
         let key = self.key(name)?;
-        let lacks_checksum = |Refusal { code, .. }: &Refusal| CHECKSUM_MISSING.contains(&&**code);
-        let sent = match content.send(&self.client, &key).await {
-            Err(error) if error.downcast_ref().is_some_and(lacks_checksum) => {
-                content.send(&self.with_checksums, &key).await
+        let failure = || format!("cannot upload {}", self.url(name));
+
+        if !self.quirks.demands_checksums.load(Relaxed) {
+            match content.send(&self.client, &key).await {
+                Err(error) if has_code(&error, &CHECKSUM_MISSING) => {}
+                sent => return sent.with_context(failure),
             }
-            sent => sent,
-        };
-        sent.with_context(|| format!("cannot upload {}", self.url(name)))
+        }
+
+        content.send(&self.with_checksums, &key).await.with_context(failure)?;
+        self.quirks.demands_checksums.store(true, Relaxed);
+        Ok(())
     }
 
     pub(crate) async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
-        self.assume_role().await?;
-        let content = match self.client.get(&self.key(name)?).await {
-            Ok(found) => found.bytes().await.map(Some).map_err(plain),
-            Err(error @ Error::NotFound { .. }) => {
+        let key = self.key(name)?;
+        let request = || async {
+            match self.client.get(&key).await {
+                Ok(found) => found.bytes().await.map(Some),
                 // A bucket whose name is mistyped must not pass for an empty one.
-                let error = plain(error);
-                let lacks_bucket = |Refusal { code, .. }: &Refusal| code == "NoSuchBucket";
-                if error.downcast_ref().is_some_and(lacks_bucket) { Err(error) } else { Ok(None) }
+                Err(error @ Error::NotFound { .. }) if !lacks_bucket(&error) => Ok(None),
+                Err(error) => Err(error),
             }
-            Err(error) => Err(plain(error)),
         };
-        content.with_context(|| format!("cannot download {}", self.url(name)))
+        self.read("download", name, request).await
     }
 
     pub(crate) async fn get_range(&self, name: &str, range: Range<u64>) -> anyhow::Result<Bytes> {
-        self.assume_role().await?;
-        let part = self.client.get_range(&self.key(name)?, range).await.map_err(plain);
-        part.with_context(|| format!("cannot download {}", self.url(name)))
+        let key = self.key(name)?;
+        self.read("download", name, || self.client.get_range(&key, range.clone())).await
     }
 
-    /// Downloads an object into `file`.
+    /// Downloads an object into `file`. A patient client goes on with the part that has failed.
     #[boxed]
     pub async fn download(&self, name: &str, file: &mut std::fs::File) -> anyhow::Result<()> {
-        self.assume_role().await?;
-        let download = async {
-            let key = self.key(name)?;
-            let size = self.client.head(&key).await.map_err(plain)?.size;
-            for start in (0..size.div_ceil(PART_BYTES)).map(|nth| nth * PART_BYTES) {
-                let part = self.client.get_range(&key, start..size.min(start + PART_BYTES)).await;
-                file.write_all(&part.map_err(plain)?)?;
-            }
-            anyhow::Ok(())
-        };
-        download.await.with_context(|| format!("cannot download {}", self.url(name)))
+        let key = self.key(name)?;
+        let size = self.read("download", name, || self.client.head(&key)).await?.size;
+        for start in (0..size.div_ceil(PART_BYTES)).map(|nth| nth * PART_BYTES) {
+            let part = self.get_range(name, start..size.min(start + PART_BYTES)).await?;
+            file.write_all(&part).with_context(|| format!("cannot download {}", self.url(name)))?;
+        }
+        Ok(())
     }
 
     /// Deletes a file, if it is there.
@@ -245,6 +298,10 @@ impl Bucket {
         };
         deleted.with_context(|| format!("cannot delete {}", self.url(name)))
     }
+}
+
+fn lacks_bucket(error: &Error) -> bool {
+    has_code(&plain(error), &["NoSuchBucket"])
 }
 
 fn build(
@@ -331,32 +388,3 @@ async fn send_parts(
 #[derive(Debug, thiserror::Error)]
 #[error("the object exists")]
 struct AlreadyExists;
-
-/// An error that a server has sent.
-#[derive(Debug, thiserror::Error)]
-#[error("the server answers {code}: {message}")]
-struct Refusal {
-    code: String,
-    message: String,
-}
-
-/// An error of the client in one line. Its causes repeat each other, and servers answer in XML.
-fn plain(error: impl std::error::Error) -> anyhow::Error {
-    let mut text = error.to_string();
-    for cause in std::iter::successors(error.source(), |cause| cause.source()) {
-        let cause = cause.to_string();
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
-    let element = |name: &str| {
-        let (_, rest) = text.split_once(&format!("<{name}>"))?;
-        Some(rest.split_once('<')?.0)
-    };
-    match (element("Code"), element("Message")) {
-        (Some(code), Some(message)) => {
-            Refusal { code: code.into(), message: message.into() }.into()
-        }
-        _ => anyhow!("{}", Vec::from_iter(text.split_whitespace()).join(" ")),
-    }
-}

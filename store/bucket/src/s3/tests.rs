@@ -121,7 +121,9 @@ async fn a_create_is_conditional_where_the_server_allows_it() {
     let server = Server::start(answer, None).await;
     let bucket = Bucket::new(&server.config()).expect("sound");
     // This server keeps nothing, so the fallback does not find its object again.
-    for (name, is_created, requests) in [("new", true, 2), ("raced", false, 2), ("plain", false, 4)]
+    // The second time it knows that the condition is refused.
+    for (name, is_created, requests) in
+        [("new", true, 2), ("raced", false, 2), ("plain", false, 4), ("plain", false, 3)]
     {
         assert_eq!(bucket.create(name, "content".into()).await.expect(name), is_created);
         assert_eq!(std::mem::take(&mut *server.heads.lock()).len(), requests, "{name}");
@@ -183,6 +185,70 @@ async fn only_a_bucket_that_asks_for_checksums_gets_them() {
         requests(|_| refuse(400, "InvalidRequest"), 1).await,
         Err("cannot upload s3://b/f/s: the server answers InvalidRequest: no".into())
     );
+}
+
+#[tokio::test]
+async fn a_demand_for_checksums_is_remembered() {
+    let with_lock: Answer =
+        |head| if has_checksum(head) { accept(head) } else { refuse(400, "InvalidRequest") };
+    let server = Server::start(with_lock, None).await;
+    let bucket = Bucket::new(&server.config()).expect("sound");
+    for (folder, requests) in [("first", 2), ("second", 1)] {
+        bucket.below(folder).put("s", "content".into()).await.expect("is accepted");
+        assert_eq!(std::mem::take(&mut *server.heads.lock()).len(), requests, "{folder}");
+    }
+}
+
+#[tokio::test]
+async fn only_failures_that_a_wait_may_mend_are_passing() {
+    let by_name: Answer = |head| refuse(head["get /b/f/".len()..][..3].parse().expect("one"), "No");
+    let server = Server::start(by_name, None).await;
+    let bucket = Bucket::new(&server.config()).expect("sound");
+    let is_passing = async |name| crate::is_passing(&bucket.get(name).await.expect_err(name));
+    for (status, expected) in [("503", true), ("429", true), ("501", false), ("403", false)] {
+        assert_eq!(is_passing(status).await, expected, "{status}");
+    }
+
+    drop(server);
+    tokio::task::yield_now().await;
+    assert!(is_passing("200").await, "the connection is refused");
+}
+
+#[tokio::test]
+async fn a_patient_read_outlasts_an_outage_and_reports_it() {
+    static IS_OVER: AtomicBool = AtomicBool::new(false);
+    let answer: Answer = |head| match IS_OVER.load(Relaxed) {
+        _ if head.contains("/secret") => refuse(403, "AccessDenied"),
+        true => refuse(404, "NoSuchKey"),
+        false => refuse(503, "SlowDown"),
+    };
+    let server = Server::start(answer, None).await;
+    let location = crate::Location::from(Bucket::new(&server.config()).expect("sound"));
+    let location = location.patient(|line| {
+        assert!(line.contains("SlowDown: no; trying again"), "{line}");
+        IS_OVER.store(true, Relaxed);
+    });
+    assert_eq!(location.below("a").get("b").await.expect("it has waited"), None);
+    assert!(crate::is_refusal(&location.get("secret").await.expect_err("no wait mends that")));
+}
+
+#[tokio::test]
+async fn all_files_below_a_folder_are_listed_page_by_page() {
+    fn answer(head: &str) -> (u16, String) {
+        assert!(head.contains("prefix=f%2f") && !head.contains("delimiter"), "{head}");
+        let (key, rest) = match head.contains("continuation-token=next") {
+            true => ("f/data/00/b", ""),
+            false => ("f/a", "<NextContinuationToken>next</NextContinuationToken>"),
+        };
+        let time = "<LastModified>2030-01-01T00:00:00Z</LastModified>";
+        let file = format!("<Contents><Key>{key}</Key><Size>1</Size>{time}</Contents>");
+        (200, format!("<ListBucketResult>{file}{rest}</ListBucketResult>"))
+    }
+
+    let server = Server::start(answer, None).await;
+    let files = Bucket::new(&server.config()).expect("sound").list_all().await.expect("listed");
+    let names: Vec<_> = files.iter().map(|file| &file.name).collect();
+    assert_eq!(names, ["a", "data/00/b"]);
 }
 
 #[tokio::test]

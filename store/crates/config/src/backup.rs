@@ -8,6 +8,7 @@ use bucket::Location;
 use bucket::encryption::Passphrase;
 use bucket::s3::{self, AccessKey, Bucket, Credentials, Environment, KeyFile, Role, Sensitive};
 use serde::{Deserialize, Serialize};
+use store_engine::command::Event;
 
 use super::flags::{RawOptions, Source};
 use super::table;
@@ -31,6 +32,10 @@ pub struct BackupConfig {
     pub snapshot_interval: Duration,
     /// Memory for changes that are not saved yet.
     pub buffer_bytes: usize,
+    /// Whether the changes of one revision are mere bookkeeping. They are then saved with the next
+    /// urgent change, or after some minutes. It runs on the applying thread, so it must be quick.
+    #[doc(hidden)]
+    pub can_wait: fn(&[Event]) -> bool,
     /// The flags that it was read from, which the cluster remembers.
     #[doc(hidden)]
     pub flags: Option<BackupFlags>,
@@ -50,6 +55,7 @@ impl BackupConfig {
             interval: positive_time(options, "backup-interval")?,
             snapshot_interval: positive_time(options, "backup-snapshot-interval")?,
             buffer_bytes: options.try_number("backup-buffer-bytes")?,
+            can_wait: |_| false,
             flags: None,
         })
     }
