@@ -50,6 +50,8 @@ pub(super) struct ImagePuller {
     reported: BTreeMap<String, (&'static str, Option<String>)>,
     /// By container that waits for an image: its [`image_to_pull`].
     awaited: BTreeMap<String, String>,
+    /// By container whose latest pull follows a failed one: the message of that back-off.
+    retried: BTreeMap<String, String>,
 }
 
 struct PullResult {
@@ -137,14 +139,11 @@ impl ImagePuller {
                 self.reported.remove(name);
                 let initializing =
                     pod.spec().init_containers.as_ref().is_some_and(|all| !all.is_empty());
-                let reason = if initializing { "PodInitializing" } else { "ContainerCreating" };
+                let failure = self.retried.get(name).map(String::as_str);
+                let (reason, message) = waiting_for_pull(failure, initializing);
                 // This wait has no end time: the end of the pull removes it.
-                let wait = StartFailure {
-                    reason,
-                    message: String::new(),
-                    failed_ms: now_ms(),
-                    until_ms: i64::MAX,
-                };
+                let wait =
+                    StartFailure { reason, message, failed_ms: now_ms(), until_ms: i64::MAX };
                 plan_state.waits.insert(name.clone(), wait);
             }
             Err(failure) => {
@@ -261,12 +260,16 @@ impl ImagePuller {
         reference: Reference,
     ) -> Result<(), StartError> {
         let now = now_ms();
-        if let Some(backoff) = self.backoffs.get(text).filter(|backoff| backoff.until_ms > now) {
+        self.retried.remove(&container.name);
+        if let Some(backoff) = self.backoffs.get(text) {
             let event = format!("Back-off pulling image \"{text}\"");
             let message = format!("{event}: ErrImagePull: {}", backoff.message);
             let retry_ms = backoff.until_ms - now;
-            self.event_once(pod, container, Severity::Normal, "BackOff", &event);
-            return Err(StartError { reason: "ImagePullBackOff", message, retry_ms });
+            if retry_ms > 0 {
+                self.event_once(pod, container, Severity::Normal, "BackOff", &event);
+                return Err(StartError { reason: "ImagePullBackOff", message, retry_ms });
+            }
+            self.retried.insert(container.name.clone(), message);
         }
 
         let event = format!("Pulling image \"{text}\"");
@@ -329,6 +332,16 @@ impl ImagePuller {
                 Err(StartError { reason: "ErrImagePull", message, retry_ms: FAILURE_SHOWN_MS })
             }
         }
+    }
+}
+
+/// The reason and the message of a container whose image is being pulled. The last failure stays
+/// until an attempt succeeds, as in the `ReasonCache` of Kubernetes' kubelet.
+fn waiting_for_pull(last_failure: Option<&str>, is_initializing: bool) -> (&'static str, String) {
+    match last_failure {
+        Some(message) => ("ImagePullBackOff", message.to_owned()),
+        None if is_initializing => ("PodInitializing", String::new()),
+        None => ("ContainerCreating", String::new()),
     }
 }
 
@@ -450,6 +463,12 @@ mod tests {
             let found = is_other_image(ran, &rewritten, written, &full(&version));
             assert_eq!(found, other, "{ran} {written} {version}");
         }
+    }
+
+    #[test]
+    fn a_failed_pull_stays_the_reason_during_the_next_attempt() {
+        assert_eq!(waiting_for_pull(None, false).0, "ContainerCreating");
+        assert_eq!(waiting_for_pull(Some("404"), true), ("ImagePullBackOff", "404".to_owned()));
     }
 
     #[test]
