@@ -1,6 +1,7 @@
-//! `why` on a cluster with a scheduler: its remedies work, and it shows only what the user may read.
+//! `why` on a real cluster: its remedies work, it finds the change that a trouble began with, and it
+//! shows only what the user may read.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tests::cluster::Cluster;
 use tests::process::eventually;
 use tests::tools;
@@ -39,6 +40,77 @@ kind: PersistentVolumeClaim
 metadata: {name: data}
 spec: {storageClassName: fast, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 ";
+
+/// The Deployment is annotated as Helm does it, and sets a variable twice.
+const SHOP: &str = "
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: shop
+  annotations: {meta.helm.sh/release-name: shop, meta.helm.sh/release-namespace: default}
+spec:
+  selector: {matchLabels: {app: shop}}
+  template:
+    metadata: {labels: {app: shop}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers:
+      - {name: c, image: 'testbox:v1', args: [sleep, '999'], env: [{name: A}, {name: A}]}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: carts.example.com}
+spec:
+  group: example.com
+  scope: Namespaced
+  names: {kind: Cart, plural: carts}
+  versions:
+  - {name: v1, served: true, storage: true,
+     schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
+";
+
+const CART: &str = "
+apiVersion: example.com/v1
+kind: Cart
+metadata: {name: cart}
+status: {conditions: [{type: Ready, status: 'False', message: a wheel is missing}]}
+";
+
+#[test]
+fn a_trouble_is_traced_to_its_change_and_undone() {
+    if !tests::root("why::a_trouble_is_traced_to_its_change_and_undone") {
+        return;
+    }
+    let cluster = Cluster::up("why-change");
+    let says = |args: &str, part: &str| {
+        eventually(&format!("`{args}` says {part:?}"), || {
+            let mut command = cluster.world.command(tools::ours("orchestrator"));
+            command.env("KUBECONFIG", cluster.kubeconfig()).args(args.split(' '));
+            Some(text(&command.output().ok()?)).filter(|text| text.contains(part))
+        })
+    };
+    cluster.apply(SHOP);
+    says("why --release shop", "Found nothing wrong in the release shop");
+
+    // A later change by another program is not blamed.
+    cluster.kubectl(r#"patch deployment shop --type json -p [{"op":"replace","path":"/spec/template/spec/containers/0/args/0","value":"absent"}]"#);
+    says("why deployment/shop", "began with a change");
+    cluster.kubectl("label namespace default team=a");
+    let answer = says("why -l app=shop", "containers[name=c].args was changed");
+    assert!(answer.contains(r#"hides previous definition of "A""#), "{answer}");
+    assert!(!answer.contains("team"), "{answer}");
+    says("history --release shop", "deployment.apps/shop changed by");
+
+    let undo = answer.lines().find_map(|line| line.split_once("undo it: orchestrator "));
+    says(&format!("{} --yes", undo.expect("a command").1), "deployment.apps/shop");
+    says("why", "Found nothing wrong");
+
+    cluster.apply(CART);
+    says("why cart/cart", "a wheel is missing");
+    let data: Value = serde_json::from_str(&says("why -A -o json", "wheel")).expect("JSON");
+    assert_eq!([&data["verdict"], &data["objects"][0]["kind"]], ["fault", "Cart"]);
+    says("why -l app=shop", "Found nothing wrong");
+}
 
 #[test]
 fn remedies_work_and_rights_are_respected() {
@@ -87,7 +159,7 @@ fn remedies_work_and_rights_are_respected() {
     says("absent", "NotFound");
     says("pod/..", "invalid resource name");
     says("shop.test/cart", "why http://shop.test/cart");
-    says("cm/web", "explains pods, workloads");
+    says("cm/web", "objects that have a status");
 
     cluster.apply(APP);
     says("deploy/web", r#"serviceaccount "absent" not found"#);

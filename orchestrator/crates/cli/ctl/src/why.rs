@@ -4,17 +4,20 @@
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api::Object;
-use user_client::why::{Answer, Level, explain, explain_namespace, explain_url, has_explanation};
+use api::{LabelSelector, Object};
+use user_client::rewind::Scope;
+use user_client::why::{Inquiry, Level, ask, has_explanation};
 use user_client::{Client, Discovery, JSON, Options};
 
+use crate::flags::GoFlag as _;
 use crate::print;
 use crate::select::{self, Target};
 
 const EXAMPLES: &str = "\
 Examples:
   orchestrator why                             # all of the current namespace
-  orchestrator why namespace/shop
+  orchestrator why -A
+  orchestrator why --release shop -n shop
   orchestrator why deploy/web
   orchestrator why web-0 -n shop
   orchestrator why https://shop.example/cart
@@ -22,7 +25,7 @@ Examples:
 
 A request is followed from its host name through listener, certificate, rule, Service, endpoints,
 NetworkPolicy and socket to the process, and on to the Services that the process calls. Remedies
-follow `->`, the least destructive first. No request is sent, and nothing is changed.
+follow `->`, the least destructive first, and guesses `?`. No request is sent, and nothing is changed.
 
 You need the right to get the object. Events, logs and other objects add detail if you may read them.";
 
@@ -35,8 +38,20 @@ const DOUBT: u8 = 4;
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// TYPE/NAME, TYPE NAME, the name of a pod, a URL, or HOST:PORT [default: the namespace]
-    #[arg(value_name = "OBJECT", num_args = 1..=2)]
+    #[arg(value_name = "OBJECT", num_args = 1..=2, conflicts_with_all = ["all_namespaces", "selector", "release"])]
     words: Vec<String>,
+    /// All namespaces, and the nodes
+    #[arg(short = 'A', long, switch())]
+    all_namespaces: bool,
+    /// Only the objects with these labels, or whose pods have them, e.g. app=web
+    #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "release")]
+    selector: Option<String>,
+    /// Only the objects of this Helm release
+    #[arg(long, value_name = "NAME")]
+    release: Option<String>,
+    /// Print the answer as data
+    #[arg(short, long, value_name = "FORMAT")]
+    output: Option<Format>,
     /// Exit with 3 if there is a fault, and with 4 if there may be one
     #[arg(long)]
     exit_code: bool,
@@ -44,8 +59,13 @@ pub struct Args {
     pub(crate) connection: Options,
 }
 
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Format {
+    Json,
+}
+
 enum Question<'a> {
-    Namespace,
+    Group(Scope),
     Url(&'a str),
     /// With its type and name.
     Object(&'a str, &'a str),
@@ -54,7 +74,7 @@ enum Question<'a> {
 impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
         let question = match &self.words[..] {
-            [] => Question::Namespace,
+            [] => Question::Group(self.scope()?),
             [url] if is_url(url) => Question::Url(url),
             [both] if both.contains('/') => {
                 let (word, name) = select::split(both)?;
@@ -66,12 +86,17 @@ impl Args {
         };
 
         let client = Client::connect(&self.connection).await?;
-        let answer = match question {
-            Question::Namespace => explain_namespace(&client, client.namespace()).await?,
-            Question::Url(url) => explain_url(&client, url).await?,
-            Question::Object(word, name) => explain_named(&client, word, name).await?,
+        let inquiry = match question {
+            Question::Group(scope) if self.all_namespaces => Inquiry::Group(None, scope),
+            Question::Group(scope) => Inquiry::Group(Some(client.namespace().to_owned()), scope),
+            Question::Url(url) => Inquiry::Url(url.to_owned()),
+            Question::Object(word, name) => read_named(&client, word, name).await?,
         };
-        print::show(&answer.text)?;
+        let answer = ask(&client, inquiry, warnings).await?;
+        match self.output {
+            Some(Format::Json) => print::data(&print::json(&answer.data))?,
+            None => print::show(&answer.text)?,
+        }
 
         Ok(match answer.level {
             Level::Fault if self.exit_code => ExitCode::from(FAULT),
@@ -79,6 +104,26 @@ impl Args {
             _ => ExitCode::SUCCESS,
         })
     }
+
+    fn scope(&self) -> Result<Scope> {
+        Ok(match (&self.selector, &self.release) {
+            (Some(text), _) => Scope::Selector(LabelSelector::parse(text)?),
+            (None, Some(name)) => Scope::Release(name.clone()),
+            (None, None) => Scope::Namespace,
+        })
+    }
+}
+
+/// What the API server answers to whoever creates this object.
+fn warnings(object: &Object) -> Vec<String> {
+    let mut kinds = api::kinds::built_in();
+    let kind =
+        kinds.find(|it| it.kind == object.kind() && it.api_version() == object.api_version());
+    let Some(kind) = kind else { return Vec::new() };
+
+    let mut warnings = kind.create_strategy().warnings_on_create(object);
+    warnings.extend(kind.validation().spec_warnings(object));
+    warnings
 }
 
 /// No type or pod has a colon in its name.
@@ -87,7 +132,7 @@ fn is_url(word: &str) -> bool {
     first.contains(':') || first.split('.').skip(2).any(|label| label == "svc")
 }
 
-async fn explain_named(client: &Client, word: &str, name: &str) -> Result<Answer> {
+async fn read_named(client: &Client, word: &str, name: &str) -> Result<Inquiry> {
     let discovery = Discovery::fetch(client).await?;
     let resource = discovery.find(word).inspect_err(|_| {
         if word.contains('.') {
@@ -96,13 +141,12 @@ async fn explain_named(client: &Client, word: &str, name: &str) -> Result<Answer
     })?;
     ensure!(
         has_explanation(resource),
-        "`why` explains pods, workloads, Services, Ingresses, Gateways, routes, claims, \
-         autoscalers, namespaces and URLs, not {word:?}: try `{}`",
+        "`why` explains URLs and objects that have a status, and {word:?} has none: try `{}`",
         advice::command!("describe {} {}", word, name)
     );
     let target = Target::named(resource, client.namespace(), name)?;
     if resource.kind == "Namespace" {
-        return Ok(explain_namespace(client, name).await?);
+        return Ok(Inquiry::Group(Some(name.to_owned()), Scope::Namespace));
     }
 
     let object = client.get(&target.path(), JSON).await.inspect_err(|error| {
@@ -111,7 +155,7 @@ async fn explain_named(client: &Client, word: &str, name: &str) -> Result<Answer
         }
     })?;
     let object = Object::from_value(object).context("the server sent no object")?;
-    Ok(explain(client, object).await)
+    Ok(Inquiry::Object(object))
 }
 
 fn suggest_url(address: &str) {

@@ -48,7 +48,7 @@ fn of_object(question: &mut Value, now: Timestamp) -> Option<Value> {
     let mut findings = related::explain(subject, &object, &related, now).findings;
     findings.retain(|finding| finding.level >= Level::Doubt);
     Some(Value::from_iter(findings.iter().map(|finding| {
-        let remedy = finding.remedies.first();
+        let remedy = finding.advice().into_iter().next();
         json!({"cause": finding.cause, "details": finding.details, "remedy": remedy})
     })))
 }

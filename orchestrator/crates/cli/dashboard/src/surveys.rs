@@ -33,7 +33,7 @@ fn describe(problem: &Problem) -> Value {
         "ownerReferences": object.items("/metadata/ownerReferences"),
     });
     let findings = problem.findings.iter().map(|finding| {
-        json!({"cause": finding.cause, "details": finding.details, "remedies": finding.remedies})
+        json!({"cause": finding.cause, "details": finding.details, "remedies": finding.advice()})
     });
 
     json!({

@@ -122,6 +122,10 @@ impl<'a> Container<'a> {
         self.spec["resources"]["limits"]["memory"].as_str()
     }
 
+    pub(crate) fn cpu_limit(&self) -> Option<&'a str> {
+        self.spec["resources"]["limits"]["cpu"].as_str()
+    }
+
     pub(crate) fn restarts(&self) -> u64 {
         self.status["restartCount"].as_u64().unwrap_or(0)
     }

@@ -27,6 +27,8 @@ pub struct Facts {
     pub victims: Vec<String>,
     /// Its claims that are not bound, each with its newest event.
     pub claims: Vec<(Object, Option<Value>)>,
+    /// The PersistentVolumes of its other claims, while it has no node.
+    pub volumes: Vec<Object>,
     /// Where the images that cannot be pulled were pushed to, by their names in the pod.
     pub pushed_tags: BTreeMap<String, Vec<PushedTags>>,
     pub sockets: Option<Vec<ListeningSocket>>,
@@ -38,6 +40,13 @@ pub struct Facts {
     /// The ConfigMaps that were written since, as they were read. A change may have been undone.
     pub past_settings: Vec<Object>,
     pub calls: Vec<Call>,
+    /// The other nodes with pods that it calls.
+    pub callee_nodes: Vec<Object>,
+    /// The Services of its namespace, if it logs errors.
+    pub services: Vec<Object>,
+    /// By container: the share of the periods in which it has reached its CPU limit, for each
+    /// sample of the last minute.
+    pub throttling: BTreeMap<String, Vec<f64>>,
     /// The policies of its own namespace and of those that it calls.
     pub network: Network,
 }

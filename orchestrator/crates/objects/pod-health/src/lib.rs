@@ -11,6 +11,7 @@
 //! | [`card`] | the dashboard | the same in a sentence, with a hint and the log to read |
 
 pub mod card;
+pub mod conditions;
 mod container;
 mod facts;
 mod messages;

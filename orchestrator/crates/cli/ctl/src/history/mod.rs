@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
-use user_client::rewind::{Contents, HISTORY, Versions, Window};
+use user_client::rewind::{Contents, HISTORY, Scope, Versions, Window};
 use user_client::{Client, Discovery, JSON, Options, to_yaml, with_query};
 
 use crate::get::moment::Moment;
@@ -24,6 +24,7 @@ Examples:
   orchestrator history pod/web-0 --status       # also of a pod that is gone
   orchestrator history cm settings --since 15m -o yaml
   orchestrator history -n shop --since 10m      # of the whole namespace
+  orchestrator history --release shop -n shop
 
 The newest change comes first. `orchestrator get --at TIME` shows the whole object as it was.
 An object that was both created and deleted within the time appears only if you name it.";
@@ -37,6 +38,9 @@ pub struct Args {
     object: Option<String>,
     /// The name, after a kind alone
     name: Option<String>,
+    /// Only the objects of this Helm release
+    #[arg(long, value_name = "NAME", conflicts_with = "object")]
+    release: Option<String>,
     /// Also show what the cluster's components write: the status, and in a namespace the objects
     /// that have a controller
     #[arg(long)]
@@ -119,8 +123,12 @@ impl Args {
     ) -> Result<Changes> {
         let contents = Contents::read(client, discovery, client.namespace(), since).await?;
         contents.omissions().inspect(|text| print::note(text));
+        let scope = self.release.clone().map_or(Scope::Namespace, Scope::Release);
         let is_wanted = |versions: &&Versions| {
-            versions.was_written() && (self.status || !versions.has_controller())
+            let mut both = versions.past.iter().chain(&versions.live);
+            both.any(|object| scope.matches(client.namespace(), object))
+                && versions.was_written()
+                && (self.status || !versions.has_controller())
         };
         let mut all = Changes::default();
         for versions in contents.objects.iter().filter(is_wanted) {

@@ -15,6 +15,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::Value;
 use similar::{ChangeTag, TextDiff};
+use user_client::why::author;
 
 use crate::print::{items, text};
 
@@ -38,19 +39,6 @@ pub(super) fn item(item: &Value, zone: &TimeZone) -> String {
     let mut lines = vec![format!("{when}  {object}{verb} by {}", author(item))];
     lines.extend(items(&item["changes"]).iter().flat_map(change));
     lines.iter().map(|line| format!("{}\n", base::text::printable(line))).collect()
-}
-
-fn author(item: &Value) -> String {
-    let [user, manager, impersonator] =
-        ["user", "manager", "impersonator"].map(|name| text(&item[name]));
-    let component = user.strip_prefix("system:");
-    let component = component.map(|name| name.trim_start_matches("serviceaccount:kube-system:"));
-    match impersonator {
-        _ if user.is_empty() => "an unknown user, at this time or later".to_owned(),
-        "" if component == Some(manager) => manager.to_owned(),
-        "" => format!("{user} ({manager})"),
-        _ => format!("{impersonator} as {user} ({manager})"),
-    }
 }
 
 fn change(change: &Value) -> Vec<String> {

@@ -162,7 +162,7 @@ mod tests {
             ("web", Level::Note, false, Health::Problems("web".into())),
             ("web ", Level::Doubt, false, Health::Problems("web why".into())),
         ] {
-            let answer = Answer { level, text: "why".into(), has_problems };
+            let answer = Answer { level, text: "why".into(), has_problems, ..Answer::default() };
             assert_eq!(Health::of(unfinished.into(), answer), expected);
         }
     }

@@ -9,7 +9,7 @@
 mod past;
 mod namespace;
 mod scope;
-mod references;
+pub(crate) mod references;
 mod trash;
 mod retained;
 mod images;
@@ -43,6 +43,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 pub use self::caveats::caveats;
+pub(crate) use self::past::{BUILT_IN_GROUPS, ONLY_METADATA, list, resources};
 pub use self::past::{Contents, HISTORY, Versions, Window};
 pub use self::plan::steps;
 pub use self::scope::Scope;

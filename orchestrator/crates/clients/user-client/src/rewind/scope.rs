@@ -71,7 +71,7 @@ impl Scope {
     }
 
     /// Whether the scope selects the object. For [`Self::Object`], the caller also compares the kind.
-    fn matches(&self, namespace: &str, object: &Object) -> bool {
+    pub fn matches(&self, namespace: &str, object: &Object) -> bool {
         let is_inside = object.namespace() == Some(namespace);
         let is_of_own_release = object.annotation(RELEASE_NAMESPACE) == Some(namespace);
         match self {

@@ -7,6 +7,8 @@ mod pod;
 mod calls;
 mod related;
 mod gateway;
+mod reported;
+mod change;
 mod namespace;
 mod url;
 
@@ -17,10 +19,12 @@ use object_model::{Key, Object, Status};
 use pod_health::why::related::Subject;
 use pod_health::why::{Explanation, Question, Report};
 
+use self::change::Trail;
 pub use self::namespace::{explain_namespace, survey_namespace};
 use self::reader::Reader;
-pub use self::url::explain_url;
+use crate::rewind::{BUILT_IN_GROUPS, Scope};
 use crate::{Client, Error, Resource};
+pub use pod_health::why::change::author;
 pub use pod_health::why::{Answer, Level};
 
 /// The most objects that one answer examines.
@@ -28,25 +32,52 @@ const OBJECTS_MAX: usize = 1000;
 /// After this time no further object is examined. Each pod of a silent node costs a timeout.
 const TIME_MAX: Duration = Duration::from_secs(120);
 
-/// Whether [`explain`] knows the objects of a resource.
+/// What a user asks about.
+pub enum Inquiry {
+    Object(Object),
+    /// Short names are those of the client's namespace.
+    Url(String),
+    /// The objects of a namespace, or with `None` of all, that the scope selects.
+    Group(Option<String>, Scope),
+}
+
+/// The warnings that the API server gives to whoever writes an object. The caller supplies the
+/// server's own function: a dry run would need the right to write, and would call webhooks.
+pub type Warnings = fn(&Object) -> Vec<String>;
+
+/// Whether the objects of a resource have rules of their own, or may have conditions.
 pub fn has_explanation(resource: &Resource) -> bool {
-    let api_version = resource.api_version();
-    (api_version == "v1" && resource.kind == "Pod")
-        || Subject::of(&api_version, &resource.kind).is_some()
+    resource.subresources.iter().any(|name| name == "status")
+        || !BUILT_IN_GROUPS.contains(&resource.group.as_str())
+}
+
+/// The full answer of the command `why`, with the change that a trouble began with.
+#[tasks::boxed]
+pub async fn ask(client: &Client, inquiry: Inquiry, warnings: Warnings) -> Result<Answer, Error> {
+    let question = match &inquiry {
+        Inquiry::Object(_) => Question::Object,
+        Inquiry::Url(_) => Question::Url,
+        Inquiry::Group(name, scope) => namespace::question(name.as_deref(), scope),
+    };
+    let mut walk = Walk::new(client, question).await;
+    walk.warnings = warnings;
+
+    match inquiry {
+        Inquiry::Object(object) => walk.follow_object(object).await,
+        Inquiry::Url(text) => url::follow(&mut walk, &text).await?,
+        Inquiry::Group(name, scope) => {
+            namespace::follow(&mut walk, name.as_deref(), &scope).await?
+        }
+    }
+    change::find(&mut walk).await;
+    Ok(walk.finish())
 }
 
 /// Says why an object does not do its work, and goes on with the objects that hold it up.
 #[tasks::boxed]
 pub async fn explain(client: &Client, object: Object) -> Answer {
     let mut walk = Walk::new(client, Question::Object).await;
-    walk.follow(vec![object.clone()]).await;
-
-    // A workload that runs may still be out of its clients' reach.
-    if walk.report.level() < Level::Fault {
-        walk.stays_in_front = true;
-        let front = related::in_front_of(&mut walk.reader, &object).await;
-        walk.follow(front).await;
-    }
+    walk.follow_object(object).await;
     walk.finish()
 }
 
@@ -57,6 +88,10 @@ pub async fn explain_pod(client: &Client, namespace: &str, name: &str) -> Result
     check_name(name)?;
     let pod = Reader::new(client).get("pods", &Key::namespaced(namespace, name)).await?;
     Ok(explain(client, pod).await)
+}
+
+fn is_pod(object: &Object) -> bool {
+    object.api_version() == "v1" && object.kind() == "Pod"
 }
 
 /// Refuses a name with which a path would be that of something else.
@@ -76,37 +111,73 @@ struct Walk {
     visited: BTreeSet<(String, String)>,
     /// Goes on only to Gateways. The other backends of a route are not what the user asks about.
     stays_in_front: bool,
+    /// The user has asked about many objects, so nothing says that any of them is in use.
+    is_group: bool,
+    warnings: Warnings,
+    /// What was found below each of the objects that the walk began with, if that is a trouble.
+    troubles: Vec<Trail>,
 }
 
 impl Walk {
     async fn new(client: &Client, question: Question) -> Self {
-        let report = Report::new(question);
         let mut reader = Reader::new(client);
         reader.skew = crate::clock::measure_skew(&reader.client).await.unwrap_or_default();
+        Self::with_reader(reader, question)
+    }
+
+    fn with_reader(reader: Reader, question: Question) -> Self {
         Self {
             reader,
-            report,
+            is_group: matches!(question, Question::Group(_)),
+            report: Report::new(question),
             began: Instant::now(),
             visited: BTreeSet::new(),
             stays_in_front: false,
+            warnings: |_| Vec::new(),
+            troubles: Vec::new(),
         }
     }
 
-    /// Examines each object and, depth first, those that it leads to.
-    async fn follow(&mut self, objects: Vec<Object>) {
+    #[tasks::boxed]
+    async fn follow_object(&mut self, object: Object) {
+        self.follow(vec![object.clone()]).await;
+
+        // A workload that runs may still be out of its clients' reach.
+        if self.report.level() < Level::Fault {
+            self.stays_in_front = true;
+            let front = related::in_front_of(&mut self.reader, &object).await;
+            self.follow(front).await;
+        }
+    }
+
+    /// Examines each object and those that it leads to.
+    #[tasks::boxed]
+    async fn follow(&mut self, roots: Vec<Object>) {
+        for root in roots {
+            let Some(trail) = self.descend(Trail::new(root)).await else { return };
+            self.remember(trail);
+        }
+    }
+
+    /// Goes depth first from the root of a trail. Returns `None` if the walk has reached a limit.
+    #[tasks::boxed]
+    async fn descend(&mut self, mut trail: Trail) -> Option<Trail> {
         // Each object comes with the caller that depends on it.
-        let mut pending: Vec<(Object, Option<String>)> =
-            objects.into_iter().rev().map(|object| (object, None)).collect();
+        let mut pending: Vec<(Object, Option<String>)> = vec![(trail.root.clone(), None)];
 
         while let Some((object, caller)) = pending.pop() {
             if !self.visit(&object) {
                 continue;
             }
             if self.stop_at_limit(TIME_MAX, "the objects") {
-                return;
+                return None;
             }
 
-            let mut explanation = self.examine(&object).await;
+            let may_be_unused = self.is_group && object.uid() == trail.root.uid();
+            let mut explanation = self.examine(&object, may_be_unused).await;
+            explanation.add_warnings((self.warnings)(&object));
+            trail.add(&object, &explanation);
+
             while let Some(callee) = explanation.callees.pop() {
                 pending.push((callee, Some(format!("{} {}", object.kind(), object.key()))));
             }
@@ -116,6 +187,13 @@ impl Walk {
                 }
             }
             self.report.add(&object, explanation, caller.as_deref());
+        }
+        Some(trail)
+    }
+
+    fn remember(&mut self, trail: Trail) {
+        if trail.blame >= Level::Doubt {
+            self.troubles.push(trail);
         }
     }
 
@@ -140,10 +218,14 @@ impl Walk {
     }
 
     /// Reads the facts around one object, and applies the rules of its kind.
-    async fn examine(&mut self, object: &Object) -> Explanation {
+    async fn examine(&mut self, object: &Object, may_be_unused: bool) -> Explanation {
+        let reader = &mut self.reader;
         match Subject::of(object.api_version(), object.kind()) {
-            Some(subject) => Box::pin(related::explain(&mut self.reader, subject, object)).await,
-            None => Box::pin(pod::explain(&mut self.reader, object)).await,
+            Some(subject) => {
+                Box::pin(related::explain(reader, subject, object, may_be_unused)).await
+            }
+            None if is_pod(object) => Box::pin(pod::explain(reader, object)).await,
+            None => Box::pin(reported::explain(reader, object)).await,
         }
     }
 

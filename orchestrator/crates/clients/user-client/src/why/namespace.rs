@@ -1,4 +1,4 @@
-//! Examines all that runs in a namespace.
+//! Examines all that runs in a namespace or in the cluster, or a part of that.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,14 +9,16 @@ use pod_health::why::related::Subject;
 use pod_health::why::{Answer, Question, Survey};
 
 use super::reader::{Reader, is_not_found, path};
-use super::{Walk, check_name, gateway};
+use super::related::pod_labels;
+use super::{Walk, check_name, gateway, reported};
+use crate::rewind::Scope;
 use crate::{Client, Error};
 
 /// After this time a survey examines no further object, since other namespaces wait for theirs.
 const SURVEY_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Beside pods and routes. Causes mostly lie in workloads, so those come first.
-const RESOURCES: [&str; 12] = [
+pub(super) const RESOURCES: [&str; 12] = [
     "deployments",
     "statefulsets",
     "daemonsets",
@@ -34,12 +36,42 @@ const RESOURCES: [&str; 12] = [
 /// Says what does not work in a namespace. The user must be allowed to list its pods.
 #[tasks::boxed]
 pub async fn explain_namespace(client: &Client, name: &str) -> Result<Answer, Error> {
-    check_name(name)?;
-    let mut walk = Walk::new(client, Question::Namespace(name.to_owned())).await;
-    let pods = walk.reader.try_list(path("pods", name)).await?;
-    let roots = read_roots(&mut walk.reader, name, &pods).await?;
-    walk.follow(roots).await;
+    let mut walk = Walk::new(client, question(Some(name), &Scope::Namespace)).await;
+    follow(&mut walk, Some(name), &Scope::Namespace).await?;
     Ok(walk.finish())
+}
+
+pub(super) fn question(namespace: Option<&str>, scope: &Scope) -> Question {
+    let place =
+        namespace.map_or_else(|| "the cluster".to_owned(), |name| format!("namespace {name}"));
+    Question::Group(scope.describe(&place))
+}
+
+/// Examines what the scope selects in a namespace, or with `None` in all.
+#[tasks::boxed]
+pub(super) async fn follow(
+    walk: &mut Walk,
+    namespace: Option<&str>,
+    scope: &Scope,
+) -> Result<(), Error> {
+    namespace.map(check_name).transpose()?;
+    let name = namespace.unwrap_or_default();
+    let pods = walk.reader.try_list(path("pods", name)).await?;
+
+    let mut roots = reported::roots(&mut walk.reader, namespace).await;
+    roots.extend(read_roots(&mut walk.reader, name, &pods).await?);
+    roots.retain(|root| is_selected(scope, root));
+    walk.follow(roots).await;
+    Ok(())
+}
+
+/// A selector also means the workloads whose pods it matches.
+fn is_selected(scope: &Scope, object: &Object) -> bool {
+    match scope {
+        Scope::Namespace => true,
+        Scope::Selector(selector) if selector.matches_labels(pod_labels(object)) => true,
+        _ => scope.matches(object.namespace().unwrap_or_default(), object),
+    }
 }
 
 /// The findings of [`explain_namespace`] as a list, for the present or a time in the past.
@@ -50,7 +82,7 @@ pub async fn survey_namespace(
     at: Option<Timestamp>,
 ) -> Result<Survey, Error> {
     check_name(name)?;
-    let mut walk = Walk::new(client, Question::Namespace(name.to_owned())).await;
+    let mut walk = Walk::new(client, question(Some(name), &Scope::Namespace)).await;
     walk.reader.at = at;
     walk.reader.is_survey = true;
 
@@ -78,7 +110,7 @@ pub async fn survey_namespace(
             break;
         }
 
-        let explanation = walk.examine(&object).await;
+        let explanation = walk.examine(&object, true).await;
         pending.extend(explanation.blockers.iter().chain(&explanation.callees).cloned());
         survey.add(object, explanation, walk.reader.now());
     }
@@ -88,18 +120,23 @@ pub async fn survey_namespace(
     Ok(survey)
 }
 
-/// The objects with which a walk through a namespace begins.
+/// The objects with which a walk through a namespace begins. The empty name stands for all.
 async fn read_roots(
     reader: &mut Reader,
     name: &str,
     pods: &[Object],
 ) -> Result<Vec<Object>, Error> {
     let mut roots = Vec::new();
-    match reader.try_get("namespaces", &Key::cluster(name)).await {
-        Ok(namespace) if namespace.is_deleting() => roots.push(namespace),
-        Err(error) if is_not_found(&error) => return Err(error),
-        _ => {}
+    if name.is_empty() {
+        roots = reader.list_each(&["namespaces"], "").await;
+    } else {
+        match reader.try_get("namespaces", &Key::cluster(name)).await {
+            Ok(namespace) => roots.push(namespace),
+            Err(error) if is_not_found(&error) => return Err(error),
+            Err(_) => {}
+        }
     }
+    roots.retain(Object::is_deleting);
 
     let others = reader.list_each(&RESOURCES, name).await;
     let routes = reader.list_each(&gateway::ROUTES, name).await;

@@ -1,5 +1,6 @@
 //! Reads the facts around a pod.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use object_model::resources::{self, PodResources};
 use object_model::{Key, Object};
 use pod_health::Facts;
 use pod_health::why::{self, Explanation, Log, Run};
+use serde_json::Value;
 
 use super::calls;
 use super::reader::{List, Reader, is_not_found, namespace, path};
@@ -18,7 +20,13 @@ use crate::{Client, Error, JSON, escape, pages, with_query};
 
 /// The most nodes whose pods are read to find their free room.
 const MEASURED_MAX: usize = 20;
+/// The most nodes of called pods whose conditions are read.
+const CALLEE_NODES_MAX: usize = 5;
+/// A node samples every 15 seconds.
+const SAMPLES_PER_MINUTE: usize = 4;
 const LOG_LINES: &str = "50";
+/// The error of a crash comes before its stack.
+const CRASH_LOG_LINES: &str = "250";
 const LOG_BYTES_MAX: &str = "262144";
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,7 +34,10 @@ pub(super) async fn explain(reader: &mut Reader, pod: &Object) -> Explanation {
     let mut search = Search { reader, pod, facts: Facts::default() };
     let claims = search.read_claims().await;
     match pod.text("/spec/nodeName").unwrap_or_default() {
-        "" => search.read_nodes().await,
+        "" => {
+            search.read_nodes().await;
+            search.read_volumes(&claims).await;
+        }
         node => search.read_bound(node).await,
     }
     Explanation { blockers: claims, ..why::explain(pod, &search.facts, search.reader.now()) }
@@ -58,6 +69,20 @@ impl Search<'_> {
         if !needs.logs.is_empty() {
             self.read_processes(needs.logs, needs.sockets).await;
         }
+        if needs.throttling {
+            self.read_throttling().await;
+        }
+    }
+
+    async fn read_throttling(&mut self) {
+        let items = self.reader.usage("pods", self.pod, "1h").await;
+        let items = items.inspect_err(|error| self.reader.note("the usage of CPU", error));
+        for item in items.unwrap_or_default() {
+            let Some(container) = item["container"].as_str() else { continue };
+            let newest_first = item["series"]["throttling"].as_array().into_iter().flatten().rev();
+            let samples = newest_first.take(SAMPLES_PER_MINUTE).filter_map(Value::as_f64);
+            self.facts.throttling.insert(container.to_owned(), samples.collect());
+        }
     }
 
     /// For a pod in which something runs, or has crashed.
@@ -83,6 +108,10 @@ impl Search<'_> {
             self.facts.calls.push(call);
         }
         self.facts.network = calls::network(self.reader, namespaces).await.unwrap_or_default();
+        if self.facts.logs.iter().any(|log| !log.errors().is_empty()) {
+            self.facts.services = self.reader.list_each(&["services"], namespace(pod)).await;
+            self.read_callee_nodes().await;
+        }
 
         if needs_sockets {
             let scope = Scope::Object { namespace: namespace(pod), name: pod.name() };
@@ -91,6 +120,26 @@ impl Search<'_> {
             if let Some(Sockets::Listening(sockets)) = own.map(|own| own.sockets) {
                 self.facts.sockets = Some(sockets);
             }
+        }
+    }
+
+    async fn read_callee_nodes(&mut self) {
+        let servers = self.facts.calls.iter().filter_map(why::Call::callee).flat_map(|it| &it.pods);
+        let mut names: BTreeSet<&str> =
+            servers.filter_map(|it| it.text("/spec/nodeName")).collect();
+        names.remove(self.pod.text("/spec/nodeName").unwrap_or_default());
+
+        for name in names.into_iter().take(CALLEE_NODES_MAX) {
+            let node = self.reader.get("nodes", &Key::cluster(name)).await;
+            self.facts.callee_nodes.extend(node.ok());
+        }
+    }
+
+    /// A volume keeps the pod on its node, which may be gone.
+    async fn read_volumes(&mut self, claims: &[Object]) {
+        for name in claims.iter().filter_map(|claim| claim.text("/spec/volumeName")) {
+            let volume = self.reader.get("persistentvolumes", &Key::cluster(name)).await;
+            self.facts.volumes.extend(volume.ok());
         }
     }
 
@@ -183,7 +232,7 @@ async fn last_lines(client: &Client, pod: &Object, run: &Run) -> Result<String, 
         ("container", run.container.as_str()),
         ("previous", if run.previous { "true" } else { "" }),
         ("timestamps", "true"),
-        ("tailLines", LOG_LINES),
+        ("tailLines", if run.is_unwell { CRASH_LOG_LINES } else { LOG_LINES }),
         ("limitBytes", LOG_BYTES_MAX),
     ];
     let path = format!("{}/{}/log", path("pods", namespace(pod)), escape(pod.name()));

@@ -10,7 +10,7 @@ use object_model::{Key, Object};
 use pod_health::{event_uid, last_seen};
 use serde_json::Value;
 
-use crate::{Client, Error, JSON, escape, pages, with_query};
+use crate::{Client, Discovery, Error, JSON, Resource, escape, pages, with_query};
 
 const PAGE: &str = "500";
 /// A longer list counts as unreadable: the rules conclude from what a list lacks.
@@ -32,6 +32,7 @@ pub(super) struct Reader {
     pub(super) is_survey: bool,
     objects: BTreeMap<String, Result<Object, Error>>,
     lists: BTreeMap<String, Result<List, Error>>,
+    discovery: Option<Arc<Discovery>>,
     /// What could not be read, and why.
     pub(super) gaps: BTreeSet<String>,
     /// Something is missing without which there is no all-clear.
@@ -46,6 +47,7 @@ pub(super) fn path(resource: &str, namespace: &str) -> String {
         "deployments" | "statefulsets" | "daemonsets" | "replicasets" => "apis/apps/v1",
         "jobs" | "cronjobs" => "apis/batch/v1",
         "horizontalpodautoscalers" => "apis/autoscaling/v2",
+        "poddisruptionbudgets" => "apis/policy/v1",
         "endpointslices" => "apis/discovery.k8s.io/v1",
         "ingresses" | "ingressclasses" | "networkpolicies" => "apis/networking.k8s.io/v1",
         "gatewayclasses" | "gateways" | "listenersets" | "httproutes" | "grpcroutes"
@@ -75,10 +77,27 @@ impl Reader {
             is_survey: false,
             objects: BTreeMap::new(),
             lists: BTreeMap::new(),
+            discovery: None,
             gaps: BTreeSet::new(),
             is_incomplete: false,
             is_cut_off: false,
         }
+    }
+
+    /// A reader of the same cluster at a time in the past.
+    pub(super) fn rewound(&self, at: Timestamp) -> Self {
+        Self { at: Some(at), discovery: self.discovery.clone(), ..Self::new(&self.client) }
+    }
+
+    /// The server's resources. A failure leaves a gap, and none.
+    pub(super) async fn discovery(&mut self) -> Arc<Discovery> {
+        if let Some(known) = &self.discovery {
+            return Arc::clone(known);
+        }
+
+        let fetched = Discovery::fetch(&self.client).await;
+        let fetched = fetched.inspect_err(|error| self.note("custom resources", error));
+        Arc::clone(self.discovery.insert(Arc::new(fetched.unwrap_or_default())))
     }
 
     /// The time of the objects, by the API server's clock.
@@ -109,7 +128,21 @@ impl Reader {
     /// Leaves no gap. Of a Secret, only the metadata is read.
     pub(super) async fn try_get(&mut self, resource: &str, key: &Key) -> Result<Object, Error> {
         let list = path(resource, key.namespace.as_deref().unwrap_or_default());
-        let path = pages::path_at(&format!("{list}/{}", escape(&key.name)), self.at);
+        self.fetch(resource, &format!("{list}/{}", escape(&key.name))).await
+    }
+
+    /// [`Self::try_get`] for any resource of [`Self::discovery`].
+    pub(super) async fn try_get_any(
+        &mut self,
+        resource: &Resource,
+        key: &Key,
+    ) -> Result<Object, Error> {
+        self.fetch(&resource.plural, &resource.path(key.namespace.as_deref(), Some(&key.name)))
+            .await
+    }
+
+    async fn fetch(&mut self, resource: &str, path: &str) -> Result<Object, Error> {
+        let path = pages::path_at(path, self.at);
         if let Some(known) = self.objects.get(&path) {
             return known.clone();
         }
@@ -192,6 +225,20 @@ impl Reader {
             Vec::from_iter(events.unwrap_or_default().iter().map(|it| it.as_value().clone()));
         events.sort_by_key(last_seen);
         events
+    }
+
+    /// What the node has sampled of a pod or a claim within `range`, such as `1h`.
+    pub(super) async fn usage(
+        &self,
+        resource: &str,
+        object: &Object,
+        range: &str,
+    ) -> Result<Vec<Value>, Error> {
+        let home = escape(namespace(object));
+        let path = format!("/orchestrator/v1/usage/namespaces/{home}/{resource}");
+        let query = [("name", object.name()), ("uid", object.uid()), ("range", range)];
+        let usage = self.client.get(&with_query(&path, &query), JSON).await?;
+        Ok(usage["items"].as_array().cloned().unwrap_or_default())
     }
 
     /// The items of an observation, or `None` if no machine was heard. Notes what it lacks.

@@ -1,23 +1,28 @@
 //! Reads the objects around a workload, a Service or a claim.
 
-use object_model::Object;
+use object_model::{LabelSelector, Object};
 use pod_health::network_policy::isolating_ingress;
 use pod_health::why::related::{self, Related, Subject, leads_to, selects};
 use pod_health::why::{Address, Evidence, Explanation};
 use serde_json::Value;
 
 use super::reader::{Reader, namespace};
-use super::{calls, gateway};
+use super::{calls, gateway, is_pod, reported};
 use crate::observed::{self, Scope};
-use crate::{JSON, escape, pods, with_query};
+use crate::pods;
 
 const WORKLOADS: [&str; 3] = ["deployments", "statefulsets", "daemonsets"];
 /// Sockets cost a request to each pod's node, so a survey takes a sample of a larger Service.
 const SURVEY_PODS_MAX: usize = 50;
 const SAMPLE_PODS: usize = 3;
 
-pub(super) async fn explain(reader: &mut Reader, subject: Subject, object: &Object) -> Explanation {
-    let mut related = Related::default();
+pub(super) async fn explain(
+    reader: &mut Reader,
+    subject: Subject,
+    object: &Object,
+    may_be_unused: bool,
+) -> Explanation {
+    let mut related = Related { may_be_unused, ..Related::default() };
     if subject != Subject::Namespace {
         related.events = reader.events(object).await;
     }
@@ -40,19 +45,21 @@ pub(super) async fn explain(reader: &mut Reader, subject: Subject, object: &Obje
     related::explain(subject, object, &related, reader.now())
 }
 
-/// The Services, routes and autoscalers of a pod, a workload or a Service.
+/// The Services, routes, autoscalers and disruption budgets of a pod, a workload or a Service, and
+/// the custom resource that has made it.
 pub(super) async fn in_front_of(reader: &mut Reader, object: &Object) -> Vec<Object> {
     let home = namespace(object);
     let subject = Subject::of(object.api_version(), object.kind());
+    let has_pods = subject == Some(Subject::Replicas) || is_pod(object);
     let mut front = match subject {
         Some(Subject::Service) => vec![object.clone()],
-        Some(Subject::Replicas) | None => {
+        _ if has_pods => {
             let mut services = reader.list_each(&["services"], home).await;
             // A Service of the same name is meant for it, also if its selector has a typo.
             services.retain(|service| selects(service, object) || service.name() == object.name());
             services
         }
-        Some(_) => return Vec::new(),
+        _ => Vec::new(),
     };
 
     if !front.is_empty() {
@@ -67,7 +74,26 @@ pub(super) async fn in_front_of(reader: &mut Reader, object: &Object) -> Vec<Obj
         autoscalers.retain(|it| it.text("/spec/scaleTargetRef/name") == Some(object.name()));
         front.extend(autoscalers);
     }
+    if has_pods {
+        let mut budgets = reader.list_each(&["poddisruptionbudgets"], home).await;
+        budgets.retain(|budget| covers(budget, object) && reported::is_root(budget));
+        front.extend(budgets);
+    }
+
+    let owner = reported::top_owner(reader, object).await;
+    front.extend(reported::is_root(&owner).then_some(owner));
     front
+}
+
+/// Whether a disruption budget selects a pod, or the pods of a workload.
+fn covers(budget: &Object, object: &Object) -> bool {
+    let selector = budget.get("/spec/selector").and_then(LabelSelector::from_json);
+    selector.is_some_and(|selector| selector.matches_labels(pod_labels(object)))
+}
+
+/// The labels of a workload's pods, or else the object's own.
+pub(super) fn pod_labels(object: &Object) -> Option<&Value> {
+    object.get("/spec/template/metadata/labels").or_else(|| object.get("/metadata/labels"))
 }
 
 async fn read_service(reader: &mut Reader, service: &Object, related: &mut Related) {
@@ -81,6 +107,7 @@ async fn read_service(reader: &mut Reader, service: &Object, related: &mut Relat
     let Some(selector) = pods::selector(service) else {
         related.slices = calls::slices(reader, service).await;
         reader.is_incomplete |= related.slices.is_none();
+        read_users(reader, home, related).await;
         return;
     };
     let Some(pods) = calls::selected_pods(reader, service).await else {
@@ -90,10 +117,12 @@ async fn read_service(reader: &mut Reader, service: &Object, related: &mut Relat
     if pods.iter().all(Object::is_deleting) {
         related.pods = Some(reader.list_each(&["pods"], home).await);
         related.workloads = reader.list_each(&WORKLOADS, home).await;
+        read_users(reader, home, related).await;
         return;
     }
 
-    if reader.can_observe() {
+    // Whether a change is to blame is tried with the sockets that the pods have now.
+    if !reader.is_survey || reader.can_observe() {
         for scope in socket_scopes(home, &pods, reader.is_survey) {
             let answer = observed::sockets(&reader.client, scope, &selector).await;
             for pod in reader.observed("sockets", answer).unwrap_or_default() {
@@ -115,6 +144,14 @@ async fn read_service(reader: &mut Reader, service: &Object, related: &mut Relat
     related.pods = Some(pods);
 }
 
+/// The pods and routes that might use a Service without endpoints.
+async fn read_users(reader: &mut Reader, home: &str, related: &mut Related) {
+    if related.may_be_unused {
+        related.clients = reader.list("pods", home).await.unwrap_or_default();
+        related.routes = reader.list_each(&gateway::ROUTES, home).await;
+    }
+}
+
 /// The requests for the sockets of a Service's pods. The rules name what a sample leaves out.
 fn socket_scopes<'a>(home: &'a str, pods: &'a [Object], is_survey: bool) -> Vec<Scope<'a>> {
     if !is_survey || pods.len() <= SURVEY_PODS_MAX {
@@ -133,12 +170,8 @@ async fn read_claim(reader: &mut Reader, claim: &Object, related: &mut Related) 
         return;
     }
 
-    let home = escape(namespace(claim));
-    let path = format!("/orchestrator/v1/usage/namespaces/{home}/persistentvolumeclaims");
-    let path = with_query(&path, &[("name", claim.name()), ("uid", claim.uid()), ("range", "1m")]);
-    let usage = reader.client.get(&path, JSON).await;
-    match usage {
-        Ok(usage) => related.used_share = used_share(&usage["items"][0]["series"]),
+    match reader.usage("persistentvolumeclaims", claim, "1m").await {
+        Ok(items) => related.used_share = items.first().and_then(|it| used_share(&it["series"])),
         Err(error) => reader.note("the usage of volumes", &error),
     }
 }

@@ -7,28 +7,34 @@ use object_model::observed::Routing;
 use object_model::{Key, Object};
 use pod_health::why::host_ports::{at_node, is_node_address, of_host_port};
 use pod_health::why::url::{self, Url, UrlFacts};
-use pod_health::why::{Address, Answer, Call, Destination, Evidence, Explanation, Question};
+use pod_health::why::{Address, Call, Destination, Evidence, Explanation};
 
+use super::change::Trail;
 use super::reader::{Reader, is_not_found};
 use super::{Walk, calls, gateway};
-use crate::{Client, Error, observed};
+use crate::{Error, observed};
 
-/// Follows a request to its process. Short names are those of the client's namespace.
+/// Follows a request to its process.
 #[tasks::boxed]
-pub async fn explain_url(client: &Client, text: &str) -> Result<Answer, Error> {
+pub(super) async fn follow(walk: &mut Walk, text: &str) -> Result<(), Error> {
     let target = Target::parse(text).ok_or_else(|| {
         Error::Other(
             "that is no URL: write it like https://shop.example/cart or db.shop:5432".into(),
         )
     })?;
-    let mut walk = Walk::new(client, Question::Url).await;
-    let mut explanation =
-        Box::pin(first_steps(&mut walk.reader, client.namespace(), target)).await?;
+    let home = walk.reader.client.namespace().to_owned();
+    let mut explanation = Box::pin(first_steps(&mut walk.reader, &home, target)).await?;
+
+    if let Some(route) = explanation.route.take() {
+        let mut trail = Trail::new(route.clone());
+        trail.add(&route, &explanation);
+        walk.remember(trail);
+    }
 
     let blockers = std::mem::take(&mut explanation.blockers);
     walk.report.add_url(explanation);
     walk.follow(blockers).await;
-    Ok(walk.finish())
+    Ok(())
 }
 
 struct Target {

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use api::{Key, Kind, Object, time};
 use base::size;
+use pod_health::conditions::Polarity;
 use pod_health::summary::{Summary, reason, summarize};
 use pod_health::{Facts, Warnings, event_uid};
 use store_client::{AlarmType, parse_alarm};
@@ -15,10 +16,6 @@ use crate::status::heartbeats::Heartbeat;
 use crate::status::{Health, Line};
 
 const QUOTA_PERCENT_HIGH: u64 = 80;
-/// In the type of a Node's condition these name a fault. They cover the conditions of Kubernetes,
-/// of the pod network and of node-problem-detector.
-const FAULT_WORDS: &str = "Pressure Unavailable Unreachable Unhealthy NotReady Problem Error Fail \
-    Deadlock Readonly ReadOnly Corrupt Frequent Shutdown";
 
 /// The lines about the store's size and its `errors`, which are alarms or the lack of a leader.
 pub(crate) fn store(used: u64, quota: u64, errors: &[String]) -> Vec<Line> {
@@ -67,9 +64,8 @@ pub(crate) fn is_silent(node: &Object) -> bool {
 /// whose type does not tell good from bad gives only a warning.
 fn fault(node: &str, condition: &Value) -> Option<Line> {
     let kind = condition["type"].as_str()?;
-    let ends_well =
-        |word: &&str| kind.strip_suffix(word).is_some_and(|prefix| !prefix.ends_with("Not"));
-    let is_good = ["Ready", "Healthy", "Available", "Reachable"].iter().any(ends_well);
+    let polarity = Polarity::of(kind);
+    let is_good = polarity == Polarity::Good;
     let predicate = match (condition["status"].as_str(), is_good) {
         (Some("True"), true) | (Some("False"), false) => return None,
         (Some("True"), false) => "has",
@@ -77,8 +73,7 @@ fn fault(node: &str, condition: &Value) -> Option<Line> {
         (_, false) => "may have",
     };
 
-    let is_bad = FAULT_WORDS.split(' ').any(|word| kind.contains(word));
-    let health = if is_good || is_bad { Health::Problem } else { Health::Warning };
+    let health = if polarity == Polarity::Unknown { Health::Warning } else { Health::Problem };
     Some(health.line("node", format!("{node} {predicate} {kind}: {}", reason(condition))))
 }
 

@@ -180,12 +180,9 @@ pub fn called_by(pod: &Object, settings: &[Object], logs: &[Log]) -> Vec<(Addres
 
     for line in logs.iter().flat_map(Log::errors).filter(|line| is_network_error(line)) {
         found.extend(in_text(line, Evidence::Failure));
-        let words = Vec::from_iter(line.split(|c: char| !c.is_alphanumeric() && !".-".contains(c)));
         for (address, evidence) in &mut found {
             let is_address = *evidence > Evidence::Shape || address.is_loopback();
-            let is_named = words.contains(&address.host.as_str())
-                || address.host.contains(':') && line.contains(&format!("[{}]", address.host));
-            if is_address && is_named {
+            if is_address && names_host(line, &address.host) {
                 *evidence = Evidence::Failure;
             }
         }
@@ -212,6 +209,15 @@ pub fn called_by(pod: &Object, settings: &[Object], logs: &[Log]) -> Vec<(Addres
         }
     }
     distinct
+}
+
+/// Whether a line has a host's name or address as a word.
+pub(super) fn names_host(line: &str, host: &str) -> bool {
+    if host.contains(':') {
+        return line.contains(&format!("[{host}]"));
+    }
+    let mut words = line.split(|c: char| !c.is_alphanumeric() && !".-".contains(c));
+    !host.is_empty() && words.any(|word| word == host)
 }
 
 /// Whether a flag or variable of this name holds addresses that the program does not call.

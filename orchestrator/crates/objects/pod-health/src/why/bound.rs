@@ -54,7 +54,7 @@ pub(super) fn finding(
         Cause::Volume { message, .. } => {
             let remedies = missing_object(pod, message)
                 .or_else(|| remedy_if_lost(pod, message).map(|remedy| vec![remedy]))
-                .unwrap_or_else(|| vec![edit_pod(pod, "Correct the volume or its source")]);
+                .unwrap_or_else(|| vec![edit_pod(pod, "Correct what the messages name")]);
             Finding::with_remedies("A volume cannot be mounted.", remedies).with([*message])
         }
         Cause::Sandbox(warning) => no_sandbox(&warning.message),
@@ -176,9 +176,7 @@ fn of_container(
         }
         Fault::CannotStart => {
             let remedies = if message.contains("runAsNonRoot") {
-                let what = "Set runAsUser to a user that the image works with";
-                let context = json!({"runAsUser": 65534});
-                vec![change_container(pod, name, what, "securityContext", &context)]
+                vec![edit_pod(pod, "Set runAsUser to a user that the image works with")]
             } else {
                 missing_object(pod, message)
                     .unwrap_or_else(|| vec![edit_pod(pod, "Correct what the message names")])

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::policy::admits_outside;
 use super::remedy::{change_container, edit, edit_pod, patch, workload_of, workload_or_pod};
-use super::sockets::{Listening, port_number};
-use super::{Address, Callee, Explanation, Finding, Level, Step};
+use super::sockets::{Listening, UNPROVEN_PORT, port_number};
+use super::{Address, Callee, Explanation, Finding, Step};
 use crate::network_policy::{admitting_rules, isolating_ingress, protocol_of};
 use crate::{
     Facts, containers, field, has_ended, is_ready, items, list, namespace, pod_family, text,
@@ -57,8 +57,10 @@ pub(super) fn examine(pod: &Object, facts: &Facts, explanation: &mut Explanation
     // Charts list ports that are switched off. With hostNetwork each listed port becomes a host
     // port, also one that is meant only for the node itself.
     let may_be_unused = closed.len() < ports.len() || pod.flag("/spec/hostNetwork");
-    let level = if may_be_unused { Level::Doubt } else { Level::Fault };
-    explanation.extend(closed.into_iter().map(|finding| finding.rated(level).at(Step::Socket)));
+    for finding in closed {
+        let finding = if may_be_unused { finding.unproven(UNPROVEN_PORT) } else { finding };
+        explanation.add(finding.at(Step::Socket));
+    }
 }
 
 fn not_listening(
@@ -195,7 +197,7 @@ mod tests {
     use super::*;
     use crate::why::observed_tests::{NOW, network, pod, says};
     use crate::why::related::tests::object;
-    use crate::why::{explain, needs};
+    use crate::why::{Level, explain, needs};
 
     fn web() -> Object {
         let owner = json!({

@@ -76,13 +76,16 @@ pub(super) fn not_pulled(
 
     let mut warnings = facts.warnings.newest_first();
     let secret = warnings.find(|warning| warning.reason == "FailedToRetrieveImagePullSecret");
-    let mut remedies = vec![format!("If you have built it yourself, push it: {push}"), rename];
+    let mut remedies = vec![rename];
     if secret.is_some() || answer.contains("authoriz") {
         remedies = [credentials(pod, reference.registry()), remedies].concat();
     } else if answer.contains("failed to do request") {
         remedies.push(format!("Check that the node reaches and trusts {}.", reference.registry()));
     }
-    Finding::with_remedies(cause, remedies).with([answer]).with(secret.map(|it| &it.message))
+    let finding = Finding::with_remedies(cause, remedies).with([answer]);
+    finding.with(secret.map(|it| &it.message)).guessing([
+        "you have built it yourself, and it still needs an `image push` to this namespace.",
+    ])
 }
 
 fn credentials(pod: &Object, registry: &str) -> Vec<String> {

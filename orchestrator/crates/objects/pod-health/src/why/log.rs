@@ -1,19 +1,20 @@
 //! The errors in a container's last lines, whether they go on, and what well-known ones mean. Pure.
 //!
-//! A log is free text, so it raises a doubt but proves no fault.
+//! A log is free text, so it raises a doubt but proves no fault, and what a line means is a guess.
+//! What a client causes is no error of the program.
+
+use std::net::IpAddr;
 
 use jiff::{SignedDuration, Timestamp};
 use object_model::Object;
 
+use super::excerpt::{self, Line};
 use super::explanation::one_line;
-use super::remedy::edit_pod;
-use super::{Finding, Level, rbac};
+use super::{Finding, rbac};
 use crate::namespace;
 
 /// A longer line is cut.
 const LINE_CHARS_MAX: usize = 400;
-/// The lines that are shown of a container that has crashed or is not ready.
-const SHOWN_LINES: usize = 10;
 /// An error within so many messages of the end is the program's last word.
 const LAST_MESSAGES: usize = 3;
 /// How long an error that is not repeated counts.
@@ -27,7 +28,12 @@ const UNRESOLVED: &str = "no such host|bad address|enotfound|eai_again|not resol
     translate host name|failed to lookup|no servers could be reached";
 const UNREACHED: &str = "connection refused|econnrefused|timed out|i/o timeout|etimedout|\
     no route to host|unreachable|can't connect|cannot connect|not connect|failed to connect|\
-    unable to connect|connection reset|deadline exceeded";
+    unable to connect|deadline exceeded";
+/// Any client can make a server log these: it asks for what is not there or not its own, or hangs up.
+const BY_CLIENTS: &str = "no such file|enoent|not found|not exist|forbidden|unauthorized|\
+    authenticat|password|access denied|handshake|too large|connection reset|broken pipe|closed";
+/// The address of a client follows one of these words.
+const BEFORE_CLIENT: [&str; 5] = ["client", "client_ip", "remote_addr", "peer", "from"];
 const ERROR_WORDS: [&str; 8] =
     ["error", "fatal", "panic", "exception", "traceback", "failed", "cannot", "can't"];
 /// At these levels, programs use the words of errors for what they get over.
@@ -36,48 +42,37 @@ const MILD_LEVELS: [&str; 8] =
 const RECOVERY_WORDS: [&str; 7] =
     ["ok", "connected", "ready", "listening", "started", "success", "succeeded"];
 
-/// Well-known errors: their phrases, what they mean, and the change of the pod that mends them.
-const KNOWN: [(&str, &str, &str); 9] = [
+/// Well-known errors: their phrases, and the guess at what they mean.
+const KNOWN: [(&str, &str); 9] = [
     (
         "read-only file system",
-        "writes to a read-only file system",
-        "Mount an emptyDir or a claim there, or unset readOnly or readOnlyRootFilesystem",
+        "it needs an emptyDir or a claim at that path, or no readOnly or readOnlyRootFilesystem.",
     ),
     (
         "permission denied|operation not permitted|eacces",
-        "lacks a permission of the operating system",
-        "Set fsGroup, runAsUser or capabilities in securityContext, or the volume's defaultMode",
+        "it needs another fsGroup, runAsUser or capability, or its volume another defaultMode.",
     ),
     (
         "address already in use|address in use|eaddrinuse",
-        "finds its port in use",
-        "Give each container of the pod a port of its own; with hostNetwork, one that is free",
+        "another container of the pod has that port, or with hostNetwork a program of the node.",
     ),
-    ("no space left|disk quota exceeded", "has filled a volume", "Delete files, or enlarge it"),
-    (
-        "exec format error",
-        "has a program for another architecture, or a script without #!",
-        "Use an image that is built for the node",
-    ),
+    ("no space left|disk quota exceeded", "one of its volumes is full."),
+    ("exec format error", "the image is for another architecture, or a script lacks its #! line."),
     (
         "serviceaccount/token: no such|serviceaccount/token': no such",
-        "has no token of its ServiceAccount",
-        "Set automountServiceAccountToken to true",
+        "it needs automountServiceAccountToken set to true.",
     ),
     (
         "no such file or directory|enoent",
-        "misses a file",
-        "Check command, mountPath and subPath. A mount hides the image's files in its folder",
+        "command, mountPath or subPath is wrong, or a mount hides the image's files in its folder.",
     ),
     (
         "x509:|certificate verify failed",
-        "does not trust a server's certificate",
-        "Mount that server's CA, or call it by a name that its certificate has",
+        "it lacks that server's CA, or calls it by a name that the certificate does not have.",
     ),
     (
         "authentication failed|access denied|401 unauthorized|wrongpass",
-        "is refused for its credentials",
-        "Give it the Secret that the server expects, without a final newline in the value",
+        "its Secret is not the one that the server expects, or the value ends with a newline.",
     ),
 ];
 
@@ -94,6 +89,7 @@ pub struct Run {
 /// The last lines of a run.
 pub struct Log {
     run: Run,
+    /// Without frames and usage text.
     lines: Vec<String>,
     /// The error lines, the newest first. Empty if the errors have ended.
     errors: Vec<String>,
@@ -109,6 +105,10 @@ impl Log {
             let line = one_line(&without_colours(line));
             (time, String::from_iter(line.chars().take(LINE_CHARS_MAX)))
         }));
+        let mut lines = excerpt::without_frames(&lines);
+        if run.is_unwell {
+            lines = excerpt::without_usage(lines);
+        }
         let goes_on = run.is_unwell || errors_go_on(&lines, now);
 
         let lines = Vec::from_iter(lines.into_iter().map(|(_, line)| line));
@@ -119,57 +119,63 @@ impl Log {
         Self { run, lines, errors }
     }
 
-    pub(super) fn errors(&self) -> &[String] {
+    pub fn errors(&self) -> &[String] {
         &self.errors
     }
 
-    /// The paragraph with the last lines of a run that is unwell.
-    pub(super) fn excerpt(&self) -> Option<String> {
-        if !self.run.is_unwell || self.lines.is_empty() {
-            return None;
+    /// A refusal by the API server, and the end of a run that is unwell or else its newest errors.
+    pub(super) fn findings(&self, pod: &Object) -> Vec<Finding> {
+        let refusal = self
+            .errors
+            .iter()
+            .find_map(|line| Some(rbac::finding(pod, line)?.with([format!("| {line}")])));
+        if self.run.is_unwell {
+            return refusal.into_iter().chain(self.excerpt()).collect();
         }
-        let last = &self.lines[self.lines.len().saturating_sub(SHOWN_LINES)..];
-        let last = String::from_iter(last.iter().map(|line| format!("  | {line}\n")));
-        Some(format!("\nThe last lines of container {}:\n{last}", self.run.container))
+        refusal.or_else(|| self.newest_errors(pod)).into_iter().collect()
     }
 
-    pub(super) fn finding(&self, pod: &Object) -> Option<Finding> {
-        let name = &self.run.container;
-        for line in &self.errors {
-            let known = KNOWN.iter().find(|(phrases, ..)| has_phrase(line, phrases));
-            let known = known.map(|(_, meaning, change)| {
-                Finding::doubt(format!("Container {name} {meaning}."), edit_pod(pod, change))
-            });
-            if let Some(finding) = rbac::finding(pod, line).or(known) {
-                return Some(finding.with([format!("| {line}")]));
-            }
-        }
-        if self.run.is_unwell {
+    fn excerpt(&self) -> Option<Finding> {
+        if self.lines.is_empty() {
             return None;
         }
 
+        let shown = excerpt::shown(&self.lines);
+        let guess = shown.iter().rev().find_map(|line| meaning(line));
+        let cause = format!("The last messages of container {}:", self.run.container);
+        Some(
+            Finding::note(cause).with(shown.iter().map(|line| format!("| {line}"))).guessing(guess),
+        )
+    }
+
+    fn newest_errors(&self, pod: &Object) -> Option<Finding> {
+        let name = &self.run.container;
         let newest = self.errors.first()?;
-        let logs = advice::command!("logs {} -n {} -c {}", pod.name(), namespace(pod), name);
-        let mut remedies = vec![format!("Read its log: {logs}")];
-        if self.errors.iter().any(|line| has_phrase(line, "403 forbidden")) {
-            let account = rbac::account(pod);
-            remedies.push(format!(
-                "If it calls the Kubernetes API, give its ServiceAccount {account} a Role and a \
-                 RoleBinding."
-            ));
-        }
-        let cause = format!("Container {name} runs, but logs errors.");
-        let before = self.errors.get(1).filter(|line| *line != newest);
+        let known = self.errors.iter().find(|line| own_meaning(line).is_some());
+        let before = known.or_else(|| self.errors.get(1)).filter(|line| *line != newest);
         let quoted = before.into_iter().chain([newest]).map(|line| format!("| {line}"));
-        Some(Finding::with_remedies(cause, remedies).rated(Level::Doubt).with(quoted))
+
+        let logs = advice::command!("logs {} -n {} -c {}", pod.name(), namespace(pod), name);
+        let cause = format!("Container {name} runs, but logs errors.");
+        let finding = Finding::doubt(cause, format!("Read its log: {logs}")).with(quoted);
+        Some(finding.guessing(known.and_then(|line| own_meaning(line))))
     }
 }
 
+fn meaning(line: &str) -> Option<&'static str> {
+    KNOWN.iter().find(|(phrases, _)| has_phrase(line, phrases)).map(|(_, guess)| *guess)
+}
+
+/// The meaning of a line that no client of a running program can have caused.
+fn own_meaning(line: &str) -> Option<&'static str> {
+    if has_phrase(line, BY_CLIENTS) { None } else { meaning(line) }
+}
+
 /// A repeated error goes on until it is overdue, and a single one until the program says more.
-fn errors_go_on(lines: &[(Timestamp, String)], now: Timestamp) -> bool {
+fn errors_go_on(lines: &[Line], now: Timestamp) -> bool {
     let Some(last) = lines.iter().rposition(|(_, line)| is_error(line)) else { return false };
     let age = now.duration_since(lines[last].0);
-    // The frames of a stack trace are indented.
+    // An indented line continues a message.
     let later = lines[last + 1..].iter().map(|(_, line)| line.as_str());
     let later = Vec::from_iter(later.filter(|line| line.starts_with(|c: char| !c.is_whitespace())));
     let has_recovered = later.iter().any(|line| is_recovery(line));
@@ -200,24 +206,46 @@ fn access_status(line: &str) -> Option<u16> {
     rest.split(' ').next()?.parse().ok()
 }
 
-fn is_error(line: &str) -> bool {
-    // A client has chosen the words of such a line.
-    if access_status(line).is_some_and(|status| status < 500) {
-        return false;
-    }
-
+pub(super) fn is_error(line: &str) -> bool {
     let is_harmless = has_phrase(
         line,
         "level=info|level=debug|\"level\":\"info\"|\"level\":\"debug\"|[info]|[notice]| 0 failed|\
-         no error|favicon.ico",
+         no error",
     );
-    let is_known = KNOWN.iter().any(|(phrases, ..)| has_phrase(line, phrases));
+    if is_harmless || is_caused_by_client(line) {
+        return false;
+    }
+
     let mut before_error = line.split_whitespace().take_while(|it| !has_word(it, &ERROR_WORDS));
     let is_mild = before_error.any(|word| has_word(word, &MILD_LEVELS));
+    let is_known = if is_mild { own_meaning(line) } else { meaning(line) }.is_some();
     let is_failure = (has_word(line, &ERROR_WORDS) && !is_mild)
         || has_phrase(line, "error: |exception: |forbidden")
         || has_phrase(line, "level=error|level=fatal|\":\"error\"|\":\"fatal\"");
-    !is_harmless && (is_known || is_failure || is_network_error(line))
+    is_known || is_failure || is_network_error(line)
+}
+
+/// Whether a line is about the request of a client, and about what any client can do wrong.
+fn is_caused_by_client(line: &str) -> bool {
+    // A client has chosen the words of such a line.
+    if let Some(status) = access_status(line) {
+        return status < 500;
+    }
+
+    let is_separator = |c: char| c.is_whitespace() || "\"'=,()[]".contains(c);
+    let words = line.split(is_separator).map(|word| word.trim_end_matches(':'));
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    let names_client = words.windows(2).any(|pair| {
+        BEFORE_CLIENT.iter().any(|word| pair[0].eq_ignore_ascii_case(word)) && is_address(pair[1])
+    });
+    // A proxy names the client also when its own backend fails.
+    names_client && has_phrase(line, BY_CLIENTS) && !has_phrase(line, "upstream")
+}
+
+/// An IP address, with or without a port.
+fn is_address(word: &str) -> bool {
+    let host = word.rsplit_once(':').map_or(word, |(host, _)| host);
+    [word, host].iter().any(|text| text.parse::<IpAddr>().is_ok())
 }
 
 /// Whether a line says that a name was not found, or a server not reached.

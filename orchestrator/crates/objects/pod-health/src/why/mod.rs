@@ -1,7 +1,8 @@
 //! The text of `orchestrator why`: each cause, and what would mend it. Pure.
 //!
 //! [`explain`] judges one pod, [`related`] any other object, and [`url`] the first steps of a
-//! request. Each [`Explanation`] names the objects to go on with, and a [`Report`] joins them all.
+//! request. [`reported`] reads the conditions of all other kinds, and [`change`] the history.
+//! Each [`Explanation`] names the objects to go on with, and a [`Report`] joins them all.
 //! A [`Survey`] lists them for the dashboard.
 
 // Findings, and the answer that they add up to.
@@ -9,6 +10,10 @@ mod explanation;
 mod remedy;
 mod report;
 mod survey;
+
+// What the cluster knows about any object.
+pub mod change;
+pub mod reported;
 
 // A pod that does not run.
 mod unscheduled;
@@ -20,6 +25,7 @@ mod probe;
 // A pod that runs.
 mod running;
 mod log;
+mod excerpt;
 mod rbac;
 mod address;
 mod calls;
@@ -31,6 +37,8 @@ pub mod host_ports;
 pub mod related;
 pub mod url;
 
+#[cfg(test)]
+mod evidence_tests;
 #[cfg(test)]
 mod false_alarm_tests;
 #[cfg(test)]
@@ -55,7 +63,7 @@ pub use self::survey::{Problem, Survey};
 pub use self::unscheduled::{claim_event, claim_names};
 use crate::container::{self, Fault};
 pub use crate::messages::scheduler::{Reason, reasons};
-use crate::rules::{Cause, Diagnosis, Stage};
+use crate::rules::{Cause, Diagnosis, Severity, Stage};
 use crate::{Facts, field};
 
 /// What has to be read to explain a pod, once its node and its events are known.
@@ -66,6 +74,8 @@ pub struct Needs {
     pub logs: Vec<Run>,
     /// A probe or a host port has to be compared with the pod's sockets.
     pub sockets: bool,
+    /// A container runs with a CPU limit.
+    pub throttling: bool,
 }
 
 pub fn needs(pod: &Object, facts: &Facts, now: Timestamp) -> Needs {
@@ -100,6 +110,7 @@ pub fn needs(pod: &Object, facts: &Facts, now: Timestamp) -> Needs {
     if matches!(stage, Stage::Ready | Stage::Unready) {
         for container in container::all(pod, &facts.warnings) {
             let name = container.name().to_owned();
+            needs.throttling |= container.uptime(now).is_some() && container.cpu_limit().is_some();
             if container.uptime(now).is_some() && needs.logs.iter().all(|it| it.container != name) {
                 needs.logs.push(Run { container: name, previous: false, is_unwell: false });
             }
@@ -128,7 +139,10 @@ pub fn explain(pod: &Object, facts: &Facts, now: Timestamp) -> Explanation {
 
     if matches!(stage, Stage::Ready | Stage::Unready) {
         explanation.extend(bound::withheld_port(pod, facts));
-        explanation.extend(running::stale_settings(pod, facts));
+        let stale = running::stale_settings(pod, facts);
+        explanation.has_stale_settings = stale.iter().any(|finding| finding.level > Level::Note);
+        explanation.extend(stale);
+        running::throttling(pod, facts, now, &mut explanation);
     }
     if stage == Stage::Ready {
         if let Some(warning) = running::warning(pod, facts, now)
@@ -144,10 +158,27 @@ pub fn explain(pod: &Object, facts: &Facts, now: Timestamp) -> Explanation {
     }
 
     calls::examine(pod, facts, &mut explanation);
-    explanation.extend(facts.logs.iter().filter_map(|log| log.finding(pod)));
     explanation.logs_errors = facts.logs.iter().any(|log| !log.errors().is_empty());
-    explanation.text.extend(facts.logs.iter().filter_map(Log::excerpt));
+    let is_troubled = explanation.logs_errors || explanation.level() >= Level::Doubt;
+    if is_troubled && matches!(stage, Stage::Ready | Stage::Unready) {
+        for node in &facts.nodes {
+            explanation.extend(reported::of_node(node, "where it runs"));
+        }
+        for node in &facts.callee_nodes {
+            explanation.extend(reported::of_node(node, "where a Service that it calls runs"));
+        }
+    }
+    explanation.extend(facts.logs.iter().flat_map(|log| log.findings(pod)));
+
+    let has_failing_calls = explanation.findings.iter().any(|finding| finding.step == Step::Calls);
+    explanation.is_blameless = waits && !has_failing_calls && causes.iter().all(is_blameless);
     explanation
+}
+
+/// Whether a cause is a step of an ordinary start or stop, or lies in the node.
+fn is_blameless(cause: &Cause<'_>) -> bool {
+    cause.severity() == Severity::Expected
+        || matches!(cause, Cause::NodeDeleted | Cause::NodeNotReady(_) | Cause::NodeSilent(_))
 }
 
 fn diagnose<'a>(pod: &'a Object, facts: &'a Facts, now: Timestamp) -> (Stage, Vec<Cause<'a>>) {

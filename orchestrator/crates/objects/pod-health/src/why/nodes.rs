@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::remedy::{change_pod, only, workload_of};
 use super::unscheduled::REQUIRED;
-use crate::{Facts, LISTED_MAX, list, text};
+use crate::{Facts, LISTED_MAX, is_ready, list, text};
 
 pub(super) fn cordons(pod: &Object, facts: &Facts) -> (Vec<String>, String) {
     let wanted = NodeAffinity::of(pod);
@@ -143,6 +143,13 @@ pub fn largest_first<'a>(pod: &Object, nodes: &'a [Object], resource: &str) -> V
     open
 }
 
+/// Whether a ready node can use a PersistentVolume.
+pub(super) fn has_ready_node(volume: &Object, nodes: &[Object]) -> bool {
+    let terms = volume.items("/spec/nodeAffinity/required/nodeSelectorTerms");
+    let wanted = NodeAffinity::new(LabelSelector::default(), terms);
+    nodes.iter().any(|node| is_ready(node) && wanted.matches(node))
+}
+
 fn allocatable(node: &Object, resource: &str) -> Quantity {
     Quantity::from_json(&node.as_value()["status"]["allocatable"][resource]).unwrap_or_default()
 }
@@ -211,12 +218,16 @@ struct NodeAffinity {
 
 impl NodeAffinity {
     fn of(pod: &Object) -> Self {
+        let terms = pod.items(&format!("/spec/affinity/nodeAffinity/{REQUIRED}/nodeSelectorTerms"));
+        Self::new(LabelSelector::from_map(&pod.as_value()["spec"]["nodeSelector"]), terms)
+    }
+
+    fn new(selector: LabelSelector, terms: &[Value]) -> Self {
         let read = |all: &Value| {
             LabelSelector::from_json(&json!({"matchExpressions": all})).unwrap_or_default()
         };
-        let terms = pod.items(&format!("/spec/affinity/nodeAffinity/{REQUIRED}/nodeSelectorTerms"));
         Self {
-            selector: LabelSelector::from_map(&pod.as_value()["spec"]["nodeSelector"]),
+            selector,
             terms: terms
                 .iter()
                 .map(|term| [&term["matchExpressions"], &term["matchFields"]].map(read))

@@ -149,14 +149,14 @@ fn the_calls_of_a_ready_pod_are_followed() {
     let missing = Destination::Missing { service: Key::namespaced("ns", "db"), others };
     let only_pods = "policyTypes: [Egress], egress: [{to: [{podSelector: {}}]}]";
     for (port, destination, policy, part) in [
-        (80, missing, "", "Call it as db.data."),
+        (80, missing, "", "Namespace data has a Service of that name.\n  -> Correct the name"),
         (8080, db(), "", "Call its port 80."),
         (80, db(), "policyTypes: [Ingress]", "denies ingress from pod/web to port 8080 of pod/db"),
         (80, db(), only_pods, "denies egress to DNS"),
     ] {
         let address = Address { host: "db".to_owned(), port: Some(port) };
         let facts = Facts {
-            calls: vec![Call { address, evidence: Evidence::OwnSetting, destination }],
+            calls: vec![Call { address, evidence: Evidence::Failure, destination }],
             logs: vec![log(&[(1, "download timed out")])],
             network: network(policy),
             ..Facts::default()
@@ -181,7 +181,11 @@ fn errors_in_a_log_count_only_while_they_go_on() {
         (vec![(1, "\x1b[1;31mERROR\x1b[0m no mail")], Level::Doubt, "| ERROR no mail"),
         (vec![(1, "12:00 WARN cannot find a theme")], Level::Clear, ""),
         (vec![(1, r#""GET / HTTP/1.1" 200 5 "http://db timed out""#)], Level::Clear, ""),
-        (vec![(90, "/data/x: Read-only file system")], Level::Doubt, "Mount an emptyDir"),
+        (
+            vec![(90, "/data/x: Read-only file system")],
+            Level::Doubt,
+            "A guess: it needs an emptyDir",
+        ),
         (vec![(1, forbidden)], Level::Doubt, "role default-list-pods -n ns --verb list"),
     ] {
         let facts = Facts { logs: vec![log(&lines)], ..Facts::default() };

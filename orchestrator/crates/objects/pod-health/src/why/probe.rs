@@ -1,7 +1,7 @@
 //! Why a probe fails. Pure.
 
 use object_model::Object;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Finding;
 use super::remedy::{change_container, edit_pod};
@@ -21,15 +21,11 @@ pub(super) fn finding(
 ) -> Finding {
     let field = format!("{}Probe", probe.name());
     let spec = &container.spec[field.as_str()];
-    let change = |what: &str, field: &str, value: Value| {
-        change_container(pod, container.name(), what, field, &value)
-    };
     let handlers = ["httpGet", "tcpSocket", "grpc"];
     let handler = handlers.into_iter().find(|name| spec[*name].is_object()).unwrap_or("exec");
     let port = port_number(pod, &spec[handler]["port"], "TCP");
 
     let mut details = vec![message.to_owned()];
-    let mut remedies = Vec::new();
     let listening =
         facts.sockets.as_deref().map(|sockets| Listening { pod, sockets, family: pod_family(pod) });
     if let Some((listening, port)) = listening.zip(port)
@@ -40,27 +36,26 @@ pub(super) fn finding(
             return Finding::new(cause, edit_pod(pod, &remedy)).with(details);
         }
         if let Some(other) = listening.only_port("TCP") {
-            let remedy =
-                change(&format!("Probe port {other}"), &field, json!({handler: {"port": other}}));
+            let what = format!("Probe port {other}");
+            let value = json!({handler: {"port": other}});
+            let remedy = change_container(pod, container.name(), &what, &field, &value);
             return Finding::new(cause, remedy).with(details);
         }
     }
 
+    let mut guess = None;
     if message.contains("statuscode") {
         let path = spec["httpGet"]["path"].as_str().unwrap_or("/");
         details.push(format!("The probe asks for the path {path}, and needs a status below 400."));
     } else if ["deadline exceeded", "timed out", "timeout"].iter().any(|it| message.contains(it)) {
-        let seconds = spec["timeoutSeconds"].as_u64().unwrap_or(1) * 5;
-        let what = format!("If the program is slow, set timeoutSeconds to {seconds}");
-        remedies.push(change(&what, &field, json!({"timeoutSeconds": seconds})));
+        guess = Some("the program works, but needs a higher timeoutSeconds.");
     } else if message.is_empty() {
         let delay = spec["initialDelaySeconds"].as_u64();
         details.extend(delay.map(|delay| format!("Its initialDelaySeconds is {delay}.")));
     } else if probe != Probe::Readiness && spec.is_object() {
-        let startup = json!({handler: spec[handler], "periodSeconds": 2, "failureThreshold": 150});
-        let what = "If the program starts slowly, give it 5 minutes by a startupProbe";
-        remedies.push(change(what, "startupProbe", startup));
+        guess =
+            Some("the program starts slowly, and needs a startupProbe that gives it more time.");
     }
-    remedies.push(edit_pod(pod, &format!("Correct the {field}, or what it checks")));
-    Finding::with_remedies(cause, remedies).with(details)
+    let remedy = edit_pod(pod, &format!("Correct the {field}, or what it checks"));
+    Finding::new(cause, remedy).with(details).guessing(guess)
 }

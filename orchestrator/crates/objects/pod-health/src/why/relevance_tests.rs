@@ -106,7 +106,7 @@ fn a_listed_host_is_not_to_be_listed_again() {
 #[test]
 fn a_survey_repeats_no_long_finding_and_ends_with_its_faults() {
     let remedy = "long ".repeat(50);
-    let mut report = Report::new(Question::Namespace("ns".into()));
+    let mut report = Report::new(Question::Group("namespace ns".into()));
     for (name, level) in [("a", Level::Fault), ("b", Level::Doubt)] {
         let service = object("Service", name, &format!("metadata: {{uid: {name}}}"));
         let finding = Finding::new("Dropped.", remedy.as_str()).rated(level);

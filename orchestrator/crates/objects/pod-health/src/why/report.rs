@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use object_model::Object;
+use serde_json::{Value, json};
 
 use super::explanation::one_line;
 use super::{Explanation, Level, Step};
@@ -17,14 +18,17 @@ pub enum Question {
     #[default]
     Object,
     Url,
-    Namespace(String),
+    /// Many objects, in words such as `namespace shop`.
+    Group(String),
 }
 
 /// The whole answer of `why`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Answer {
     pub level: Level,
     pub text: String,
+    /// The same for programs.
+    pub data: Value,
     /// There is a fault, a log has errors, or too little could be read. Any other doubt is about a
     /// setting or a client, which may be as intended.
     pub has_problems: bool,
@@ -37,6 +41,11 @@ pub struct Report {
     logs_errors: bool,
     /// The texts that are shown, each with its level.
     parts: Vec<(Level, String)>,
+    /// The texts about changes. One with a fault leads the answer, and a guess ends it.
+    changes: Vec<(Level, String)>,
+    /// The same two lists for programs.
+    parts_data: Vec<Value>,
+    changes_data: Vec<Value>,
     /// The causes that are shown, with the uid of their object or of their pod's controller.
     shown: BTreeSet<(String, Vec<String>)>,
     /// The kind and key of each object that has a fault.
@@ -61,13 +70,20 @@ impl Report {
     /// Adds the explanation of a URL itself.
     pub fn add_url(&mut self, explanation: Explanation) {
         self.add_steps(&explanation, false);
+        self.parts_data.push(explanation.to_json());
         self.parts.push((explanation.level(), explanation.text));
+    }
+
+    /// Adds what the history says about the trouble of an object.
+    pub fn add_change(&mut self, object: &Object, explanation: Explanation) {
+        self.changes_data.push(data_of(object, &explanation));
+        self.changes.push((explanation.level(), explanation.text));
     }
 
     /// `caller` names the object whose calls have led to this one.
     pub fn add(&mut self, object: &Object, explanation: Explanation, caller: Option<&str>) {
         let level = explanation.level();
-        let is_survey = matches!(self.question, Question::Namespace(_));
+        let is_survey = matches!(self.question, Question::Group(_));
         let kind = object.kind();
         self.examined.entry(kind.to_owned()).or_default().insert(object.key().to_string());
         if is_survey && explanation.is_of_idle_claim(object) {
@@ -85,6 +101,7 @@ impl Report {
         let causes = explanation.findings.iter().map(|finding| finding.cause.clone()).collect();
         let is_asked_for = self.parts.is_empty() && !is_survey;
         if (is_asked_for || level > Level::Clear) && self.shown.insert((group.to_owned(), causes)) {
+            self.parts_data.push(data_of(object, &explanation));
             let text = match caller {
                 Some(caller) if kind == "Service" => {
                     explanation.text.replacen('\n', &format!(" {caller} depends on it.\n"), 1)
@@ -113,7 +130,10 @@ impl Report {
     /// `gaps` says what could not be read. With `is_incomplete`, that is too much for an all-clear.
     pub fn finish(self, gaps: &BTreeSet<String>, is_incomplete: bool) -> Answer {
         let mut level = self.level;
-        let mut paragraphs = Vec::new();
+        let changes_of = |wanted: Level| {
+            self.changes.iter().filter(move |(own, _)| *own == wanted).map(|(_, text)| text.clone())
+        };
+        let mut paragraphs: Vec<String> = changes_of(Level::Fault).collect();
         let mut printed = BTreeSet::new();
         for (nth, (own, text)) in self.parts.iter().enumerate() {
             // Notes would distract from a fault.
@@ -121,17 +141,18 @@ impl Report {
                 paragraphs.push(without_repeats(text, &mut printed));
             }
         }
+        paragraphs.extend(changes_of(Level::Doubt));
 
         if level >= Level::Doubt {
             paragraphs.extend(self.verdict());
         } else if is_incomplete {
             level = Level::Doubt;
             paragraphs.push("Too little could be read to tell whether it works.\n".to_owned());
-        } else if let Question::Namespace(name) = &self.question
+        } else if let Question::Group(name) = &self.question
             && self.examined.is_empty()
         {
             level = Level::Doubt;
-            paragraphs.push(format!("Namespace {name} has no workloads, Services or routes.\n"));
+            paragraphs.push(format!("Found no workloads, Services or routes in {name}.\n"));
         } else {
             paragraphs.push(self.all_clear(gaps));
         }
@@ -141,7 +162,14 @@ impl Report {
             paragraphs.push(format!("Details may be missing. Could not read: {gaps}.\n"));
         }
         let has_problems = level == Level::Fault || self.logs_errors || is_incomplete;
-        Answer { level, text: paragraphs.join("\n"), has_problems }
+        let data = json!({
+            "verdict": level.verdict(),
+            "changes": self.changes_data,
+            "objects": self.parts_data,
+            "unchecked": self.unchecked,
+            "unread": gaps,
+        });
+        Answer { level, text: paragraphs.join("\n"), data, has_problems }
     }
 
     fn verdict(&self) -> Option<String> {
@@ -149,7 +177,7 @@ impl Report {
             return Some("No fault is certain, but the above may be the cause.\n".to_owned());
         }
         let has_doubts = self.parts.iter().any(|(level, _)| *level == Level::Doubt);
-        if has_doubts && matches!(self.question, Question::Namespace(_)) {
+        if has_doubts && matches!(self.question, Question::Group(_)) {
             return Some(format!(
                 "Broken: {}. The other findings are not certain.\n",
                 list(&self.broken)
@@ -169,12 +197,12 @@ impl Report {
         let counts = self.examined.iter().map(|(kind, names)| format!("{kind} ({})", names.len()));
         let objects = Vec::from_iter(counts).join(", ");
         let mut text = match &self.question {
-            Question::Namespace(name) => {
+            Question::Group(name) => {
                 let steps = BTreeSet::from_iter(self.passed.iter().map(|(step, _)| *step));
                 let steps = String::from_iter(steps.iter().map(|it| format!(", {}", it.name())));
                 format!(
-                    "Found nothing wrong in namespace {name}. Checked:\n  objects: {objects}\n  \
-                     checks:  status, events{steps}\n"
+                    "Found nothing wrong in {name}. Checked:\n  objects: {objects}\n  \
+                     checks:  status, conditions, events{steps}\n"
                 )
             }
             _ if self.passed.is_empty() => {
@@ -184,14 +212,20 @@ impl Report {
         };
 
         text += "Not checked:\n  whether the program's results are right: no request was sent\n";
-        if matches!(self.question, Question::Namespace(_)) {
-            text += "  custom resources\n";
-        }
         for what in self.unchecked.iter().chain(gaps) {
             text += &format!("  {}\n", one_line(what));
         }
         text
     }
+}
+
+fn data_of(object: &Object, explanation: &Explanation) -> Value {
+    let mut data = explanation.to_json();
+    data["apiVersion"] = object.api_version().into();
+    data["kind"] = object.kind().into();
+    data["namespace"] = object.namespace().into();
+    data["name"] = object.name().into();
+    data
 }
 
 /// Cuts each long paragraph that is among the `printed` ones to its first line. Client and server

@@ -1,4 +1,5 @@
-//! What can be wrong with a pod although it is ready: warnings, a restart, stale settings. Pure.
+//! What can be wrong with a pod although it is ready: warnings, a restart, stale settings, its
+//! CPU limit. Pure.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +8,8 @@ use object_model::Object;
 use serde_json::Value;
 
 use super::remedy::{edit_pod, workload_of};
-use super::{Finding, Level};
-use crate::{Facts, containers, items, namespace, text, time};
+use super::{Explanation, Finding, Level};
+use crate::{Facts, container, containers, items, namespace, text, time};
 
 /// A warning that has not been repeated for so long has ended.
 const WARNING_AGE_MAX: SignedDuration = SignedDuration::from_secs(30);
@@ -20,6 +21,8 @@ const IGNORED: [&str; 2] = ["PortInUse", "DNSConfigForming"];
 const LOOP_SECONDS: i64 = 600;
 /// The end of a longer run says nothing about the next one.
 const LONG_RUN_SECONDS: i64 = 3600;
+/// Bursts reach a CPU limit in some periods. From this share on, the limit sets the program's pace.
+const THROTTLED_SHARE: f64 = 0.5;
 
 /// The kind and name of each ConfigMap and Secret that containers read only when they start.
 pub fn settings_read_at_start(pod: &Object) -> BTreeSet<(&'static str, String)> {
@@ -122,6 +125,34 @@ pub(super) fn warning(pod: &Object, facts: &Facts, now: Timestamp) -> Option<Fin
     let remedy = edit_pod(pod, "Correct what the message names");
     let cause = format!("It has the warning {}.", warning.reason);
     Some(Finding::doubt(cause, remedy).with([&warning.message]))
+}
+
+/// Names each CPU limit that has held its container back in all samples of the last minute.
+pub(super) fn throttling(
+    pod: &Object,
+    facts: &Facts,
+    now: Timestamp,
+    explanation: &mut Explanation,
+) {
+    for container in container::all(pod, &facts.warnings) {
+        let (Some(limit), Some(_)) = (container.cpu_limit(), container.uptime(now)) else {
+            continue;
+        };
+        let samples = facts.throttling.get(container.name()).into_iter().flatten();
+        let Some(least) = samples.copied().reduce(f64::min) else {
+            explanation.unchecked.push("CPU limits for which the node has no sample".to_owned());
+            continue;
+        };
+
+        if least >= THROTTLED_SHARE {
+            let cause =
+                format!("{} is throttled by its CPU limit of {limit}.", container.subject());
+            let detail =
+                format!("It has had to wait in at least {:.0}% of the periods.", least * 100.0);
+            let remedy = edit_pod(pod, "If it is too slow, raise or remove the limit");
+            explanation.add(Finding::doubt(cause, remedy).with([detail]));
+        }
+    }
 }
 
 /// What the last exit of a container that runs again means now. The cause counts as mended once

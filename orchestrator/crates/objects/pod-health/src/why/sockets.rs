@@ -11,6 +11,9 @@ use super::remedy::only;
 use crate::network_policy::protocol_of;
 use crate::{containers, items, list, pod_ips};
 
+/// Charts list ports that are switched off.
+pub(super) const UNPROVEN_PORT: &str = "a client needs this port. It may as well be unused.";
+
 /// The complete list of a pod's sockets.
 #[derive(Clone, Copy)]
 pub(super) struct Listening<'a> {

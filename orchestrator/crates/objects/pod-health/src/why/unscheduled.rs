@@ -165,7 +165,7 @@ fn advice(pod: &Object, facts: &Facts, kind: ReasonKind<'_>) -> (Vec<String>, St
         ReasonKind::ClaimInUse => {
             "Give this pod its own claim, or stop the other pod that uses the claim."
         }
-        ReasonKind::VolumeNodeAffinity => return volume_affinity(pod),
+        ReasonKind::VolumeNodeAffinity => return volume_affinity(pod, facts),
         ReasonKind::VolumeZone => {
             "Make room for the pod in the zone and region that the labels of its volume name."
         }
@@ -222,7 +222,16 @@ fn advice(pod: &Object, facts: &Facts, kind: ReasonKind<'_>) -> (Vec<String>, St
     (Vec::new(), remedy.to_owned())
 }
 
-fn volume_affinity(pod: &Object) -> (Vec<String>, String) {
+fn volume_affinity(pod: &Object, facts: &Facts) -> (Vec<String>, String) {
+    let is_stranded = |volume: &&Object| !nodes::has_ready_node(volume, &facts.nodes);
+    if !facts.nodes.is_empty()
+        && let Some(volume) = facts.volumes.iter().find(is_stranded)
+    {
+        let detail = format!("No node that can use its volume {} is ready.", volume.name());
+        let otherwise = remedy_if_stranded(pod).unwrap_or_default();
+        return (vec![detail], format!("Bring that node back. {otherwise}"));
+    }
+
     let remedy = "Make room for the pod on the node or in the zone that has its volume";
     let or_move = first_claim(pod).map_or_else(
         || ".".to_owned(),
@@ -233,7 +242,7 @@ fn volume_affinity(pod: &Object) -> (Vec<String>, String) {
             )
         },
     );
-    (Vec::from_iter(remedy_if_stranded(pod)), format!("{remedy}{or_move}"))
+    (Vec::new(), format!("{remedy}{or_move}"))
 }
 
 fn host_ports(pod: &Object) -> String {

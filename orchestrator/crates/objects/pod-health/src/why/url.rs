@@ -14,7 +14,7 @@ use super::related::{
 };
 use super::remedy::{edit, is_similar};
 use super::{Explanation, Finding, Level, Step};
-use crate::{items, list, namespace, text};
+use crate::{field, items, list, namespace, text};
 
 pub struct Url {
     pub is_https: bool,
@@ -72,7 +72,7 @@ pub fn of_service(asked: &str, call: &Call) -> Explanation {
         }
         Err(finding) => Explanation::new(
             &format!("{asked} is not served"),
-            vec![finding.at(Step::Service)],
+            vec![(*finding).at(Step::Service)],
             true,
         ),
     }
@@ -217,6 +217,7 @@ fn at_rule(
         explanation.add(Finding::doubt(cause, "Ask a user of that namespace.").at(Step::Rule));
         return;
     };
+    explanation.route = Some(object.clone());
     let matched = if rule.path.is_empty() { "the default backend" } else { rule.path.as_str() };
     let redirects = rule.backends.is_empty() && rule.error.is_none();
     let result = if redirects { ", which redirects" } else { "" };
@@ -231,7 +232,10 @@ fn at_rule(
         let cause = format!("The proxy answers with an error: {error}.");
         let remedy = format!("Correct the rule: {}", edit(object));
         explanation.add(Finding::new(cause, remedy).at(Step::Rule));
-        explanation.blockers.push(object.clone());
+        // An Ingress would only repeat the error. The conditions of a route say more.
+        if object.kind() != "Ingress" {
+            explanation.blockers.push(object.clone());
+        }
     }
 
     if let Some(services) = &facts.services {
@@ -253,6 +257,11 @@ fn at_backends(
     for backend in &rule.backends {
         let mut own = services.iter().filter(|service| namespace(service) == backend.namespace);
         let mut service = own.find(|service| service.name() == backend.name).cloned();
+        // The proxy never sends requests there, and the route has its words for that.
+        if service.as_ref().is_some_and(|it| field(it, "/spec/type") == "ExternalName") {
+            explanation.blockers.push(route.clone());
+            continue;
+        }
         if let Some(port) = &backend.port {
             if route.kind() == "Ingress"
                 && let Some(finding) = missing_backend(route, &backend.name, port, services)

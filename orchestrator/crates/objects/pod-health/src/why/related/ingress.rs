@@ -149,20 +149,10 @@ pub(in crate::why) fn missing_backend(
     port: &str,
     services: &[Object],
 ) -> Option<Finding> {
-    let set = |field: &str, value: Option<Value>| {
-        let uses = backends(ingress).into_iter().filter(|it| it.service == name && it.port == port);
-        match only(uses).zip(value) {
-            Some((backend, value)) => {
-                replace(ingress, &format!("{}/{field}", backend.pointer), &value)
-            }
-            None => edit(ingress),
-        }
-    };
     let Some(service) = services.iter().find(|service| service.name() == name) else {
         let similar = only(services.iter().map(Object::name).filter(|it| is_similar(it, name)));
-        let command = set("name", similar.map(Value::from));
         let cause = format!("The Service {name}, for port {port}, does not exist.");
-        let remedy = format!("Create it in this namespace, or correct the name: {command}");
+        let remedy = format!("Create it in this namespace, or correct the name: {}", edit(ingress));
         let detail = similar.map(|similar| format!("There is a Service {similar}."));
         return Some(Finding::new(cause, remedy).with(detail).at(Step::Service));
     };
@@ -171,7 +161,14 @@ pub(in crate::why) fn missing_backend(
     if ports.iter().any(|it| is_port(it, port)) || field(service, "/spec/type") == "ExternalName" {
         return None;
     }
-    let command = set("port", only(ports).map(|port| json!({"number": port["port"]})));
+
+    let uses = backends(ingress).into_iter().filter(|it| it.service == name && it.port == port);
+    let command = match only(uses).zip(only(ports)) {
+        Some((backend, port)) => {
+            replace(ingress, &format!("{}/port", backend.pointer), &json!({"number": port["port"]}))
+        }
+        None => edit(ingress),
+    };
     let remedy = format!("Name a port of the Service, not one of its pods: {command}");
     let numbers = list(ports.iter().map(|port| port["port"].to_string()));
     let finding = Finding::new(format!("The Service {name} has no port {port}."), remedy);

@@ -11,10 +11,11 @@ use serde_json::{Value, json};
 use super::{Related, leads_to};
 use crate::network_policy::{admitting_rules, isolating_ingress, protocol_of};
 use crate::why::address::called_by;
+use crate::why::calls::UNPROVEN_CALL;
 use crate::why::policy::{admits_outside, allow};
 use crate::why::remedy::{edit, workload_or_pod};
 use crate::why::sockets::target_number;
-use crate::why::{Explanation, Finding, Level, Step};
+use crate::why::{Explanation, Finding, Step};
 use crate::{field, has_ended, items, list, namespace, service_family};
 
 /// `server` stands for all pods of the Service.
@@ -52,7 +53,7 @@ pub(super) fn examine(
             admitted.insert(name);
         } else if calls(client, service) && name != workload_or_pod(server) {
             let dropped = network.dropped(client, server, family, protocol, number);
-            explanation.extend(dropped.into_iter().map(|finding| finding.rated(Level::Doubt)));
+            explanation.extend(dropped.into_iter().map(|finding| finding.unproven(UNPROVEN_CALL)));
         }
     }
 
@@ -119,7 +120,8 @@ fn closed_to_outside(policies: &str, service: &Object, rules: &[&Value]) -> Opti
     Some(Finding::doubt(cause, "Add a rule with an ipBlock for those clients.").at(Step::Policy))
 }
 
-fn calls(client: &Object, service: &Object) -> bool {
+/// Whether the arguments or variables of a pod name the Service.
+pub(super) fn calls(client: &Object, service: &Object) -> bool {
     called_by(client, &[], &[]).iter().any(|(address, _)| {
         address.cluster_names(namespace(client)).iter().any(|name| name.service == service.key())
     })

@@ -111,10 +111,13 @@ pub struct Related {
     pub alias: Option<Call>,
     /// The policies of a Service's namespace.
     pub network: Option<Network>,
-    /// The pods that might call an isolated Service, and whether they are those of all namespaces.
+    /// Nothing has led to the Service, and the user has not asked about it.
+    pub may_be_unused: bool,
+    /// The pods that might call an isolated or empty Service, and whether they are those of all
+    /// namespaces.
     pub clients: Arc<[Object]>,
     pub has_all_clients: bool,
-    /// The Ingresses and routes that might lead to an isolated Service.
+    /// The Ingresses and routes that might lead to such a Service.
     pub routes: Vec<Object>,
     /// The failed requests of an Ingress or a route, the newest first.
     pub failures: Option<Vec<RouteFailure>>,

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::Related;
 use crate::network_policy::protocol_of;
 use crate::why::remedy::{edit, edit_pod, only, patch, workload_or_pod};
-use crate::why::sockets::{Listening, target_number, target_of};
+use crate::why::sockets::{Listening, UNPROVEN_PORT, target_number, target_of};
 use crate::why::{Explanation, Finding, Level, Step};
 use crate::{containers, field, is_ready, items, list, service_family, text};
 
@@ -47,7 +47,7 @@ pub(super) fn examine(
     // Charts list ports that are switched off, and a headless Service may exist only for its names.
     let may_be_unused = findings.len() < ports.len() || field(service, "/spec/clusterIP") == "None";
     for finding in findings {
-        let finding = if may_be_unused { finding.rated(Level::Doubt) } else { finding };
+        let finding = if may_be_unused { finding.unproven(UNPROVEN_PORT) } else { finding };
         explanation.add(finding.at(Step::Socket));
     }
 }
@@ -81,7 +81,7 @@ fn not_listening(service: &Object, port: &Value, observed: &[Listening<'_>]) -> 
     let workload = workload_or_pod(pod);
 
     let other_protocol = if protocol == "TCP" { "UDP" } else { "TCP" };
-    let mut further = None;
+    let mut guess = None;
     let remedy = if let Some(remedy) = listening.wrong_address(protocol, number) {
         edit_pod(pod, &remedy)
     } else if !good.is_empty() && good.iter().all(|(it, _)| workload_or_pod(it.pod) != workload) {
@@ -97,8 +97,7 @@ fn not_listening(service: &Object, port: &Value, observed: &[Listening<'_>]) -> 
             set_field(service, port, "targetPort", &json!(other))
         )
     } else {
-        let probe = "If the program is only slow to start, add a readinessProbe";
-        further = Some(edit_pod(pod, probe));
+        guess = Some("the program is only slow to start, and needs a readinessProbe.");
         format!("Make the program listen on port {number}, or change targetPort: {}", edit(service))
     };
 
@@ -108,8 +107,7 @@ fn not_listening(service: &Object, port: &Value, observed: &[Listening<'_>]) -> 
         port["port"]
     );
     let by_name = target_of(port).as_str().map(|it| format!("That is the containerPort {it}."));
-    let remedies = Vec::from_iter([remedy].into_iter().chain(further));
-    Some(Finding::with_remedies(cause, remedies).with(by_name).with([listening.sentence()]))
+    Some(Finding::new(cause, remedy).with(by_name).with([listening.sentence()]).guessing(guess))
 }
 
 /// A name must be that of a container's port. A number need not be declared, so it is suspect only
@@ -144,8 +142,11 @@ fn undeclared(service: &Object, port: &Value, pods: &[&Object]) -> Option<Findin
     );
     let details = (!names.is_empty()).then(|| format!("They declare {}.", list(&names)));
     let remedy = format!("Set targetPort to a port that the pods listen on: {command}");
-    let level = if target.is_number() { Level::Doubt } else { Level::Fault };
-    Some(Finding::new(cause, remedy).with(details).rated(level))
+    let finding = Finding::new(cause, remedy).with(details);
+    if target.is_number() {
+        return Some(finding.unproven("the pods listen only on the ports that they declare."));
+    }
+    Some(finding)
 }
 
 /// A patch finds a port by its number, so it cannot tell two protocols apart.

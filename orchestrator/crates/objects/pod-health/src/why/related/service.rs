@@ -1,22 +1,22 @@
 //! Why a Service leads nowhere. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use jiff::Timestamp;
 use object_model::{Key, LabelSelector, Object, cluster_dns};
 use serde_json::{Value, json};
 
-use super::{Related, examples, isolation, ports, title};
+use super::{Related, examples, isolation, leads_to, ports, title};
 use crate::why::calls::Call;
-use crate::why::remedy::{edit, is_similar, only, replace, target, workload_of, workload_or_pod};
+use crate::why::remedy::{edit, target, workload_of};
 use crate::why::{Explanation, Finding, Level, Step, bound};
 use crate::{field, has_ended, is_ready, list, text};
 
 pub(super) fn explain(service: &Object, related: &Related, now: Timestamp) -> Explanation {
     let mut explanation = match (&related.slices, &related.pods) {
         _ if field(service, "/spec/type") == "ExternalName" => alias(service, related),
-        (Some(slices), _) => without_selector(service, slices),
+        (Some(slices), _) => without_selector(service, slices, related),
         (None, Some(pods)) => with_selector(service, pods, related, now),
         (None, None) => Explanation::new(&format!("{} exists", title(service)), Vec::new(), false),
     };
@@ -56,7 +56,7 @@ fn alias(service: &Object, related: &Related) -> Explanation {
         ),
         Some(Err(finding)) => Finding {
             remedies: vec![format!("Correct externalName: {}", edit(service))],
-            ..finding
+            ..*finding
         },
         Some(Ok(Some((_, other)))) if name.contains(".svc.") => {
             explanation.callees.push(other);
@@ -80,7 +80,7 @@ fn alias(service: &Object, related: &Related) -> Explanation {
     explanation
 }
 
-fn without_selector(service: &Object, slices: &[Object]) -> Explanation {
+fn without_selector(service: &Object, slices: &[Object], related: &Related) -> Explanation {
     if service.key() == Key::namespaced(cluster_dns::NAMESPACE, cluster_dns::NAME) {
         let headline = format!("{} leads to the DNS server of each node", title(service));
         return Explanation::new(&headline, Vec::new(), false);
@@ -93,7 +93,7 @@ fn without_selector(service: &Object, slices: &[Object]) -> Explanation {
     if ready == 0 {
         let cause = "It has no selector, so no pod becomes its endpoint.";
         let remedy = "Give it a selector, or create an EndpointSlice for it.";
-        explanation.add(Finding::new(cause, remedy).at(Step::Endpoints));
+        explanation.add(unless_unused(Finding::new(cause, remedy), service, related));
         return explanation;
     }
 
@@ -128,7 +128,8 @@ fn with_selector(
             let headline = format!("{} leads to the built-in DNS server", title(service));
             return Explanation::new(&headline, Vec::new(), false);
         }
-        let finding = selects_nothing(service, &live, blockers.first()).at(Step::Endpoints);
+        let finding = selects_nothing(service, &live, blockers.first());
+        let finding = unless_unused(finding, service, related);
         let headline = format!("{} has no endpoints", title(service));
         return Explanation { blockers, ..Explanation::new(&headline, vec![finding], true) };
     };
@@ -151,6 +152,18 @@ fn with_selector(
     explanation
 }
 
+/// A Service without endpoints is a fault only if something uses it. Operators make one for each
+/// role that a pod might get.
+fn unless_unused(finding: Finding, service: &Object, related: &Related) -> Finding {
+    let is_used = !related.may_be_unused
+        || matches!(field(service, "/spec/type"), "NodePort" | "LoadBalancer")
+        || related.routes.iter().any(|route| leads_to(route, service))
+        || related.clients.iter().any(|pod| !has_ended(pod) && isolation::calls(pod, service));
+    let guess = "a client needs this Service. No route and no pod of its namespace names it.";
+    let finding = if is_used { finding } else { finding.unproven(guess) };
+    finding.at(Step::Endpoints)
+}
+
 /// The built-in DNS server stands in for the pods of CoreDNS. A `kube-dns` with a selector is meant
 /// for real ones.
 fn selects_built_in_dns(service: &Object) -> bool {
@@ -169,35 +182,17 @@ fn selects_nothing(service: &Object, pods: &[&Object], owner: Option<&Object>) -
     }
 
     // Most causes are typos.
-    let wanted = labels.as_object().into_iter().flatten();
-    let wanted = Vec::from_iter(wanted.map(|(key, value)| (key.as_str(), text(value))));
-    let details = wanted.iter().map(|(key, _)| {
+    let keys = labels.as_object().into_iter().flatten().map(|(key, _)| key);
+    let details = keys.map(|key| {
         match list(BTreeSet::from_iter(pods.iter().filter_map(|pod| pod.label(key)))).as_str() {
             "" => format!("No pod has the label {key}."),
             values => format!("Pods have {key}: {values}."),
         }
     });
-
-    let mut candidates = BTreeMap::new();
-    for &pod in pods {
-        let own = wanted.iter().filter_map(|&(key, _)| Some((key, pod.label(key)?)));
-        let is_near = wanted.iter().any(|&(key, value)| {
-            pod.label(key).is_some_and(|own| own == service.name() || is_similar(own, value))
-        });
-        if is_near {
-            candidates.insert(BTreeMap::from_iter(own), pod);
-        }
-    }
-    let remedy = match only(candidates) {
-        Some((labels, pod)) => {
-            let command = replace(service, "/spec/selector", &json!(labels));
-            format!("If it is meant for {}: {command}", workload_or_pod(pod))
-        }
-        None => format!(
-            "Start pods with these labels in its namespace, or correct the selector: {}",
-            edit(service)
-        ),
-    };
+    let remedy = format!(
+        "Start pods with these labels in its namespace, or correct the selector: {}",
+        edit(service)
+    );
     Finding::new(cause, remedy).with(details)
 }
 

@@ -25,8 +25,9 @@ pub(in crate::why) fn examine(
 ) {
     // An earlier object may have had the same name.
     let created = route.creation_timestamp().map_or(0, Timestamp::as_second);
-    let has_broken_backend =
-        explanation.findings.iter().any(|it| it.level == Level::Fault && it.step == Step::Service);
+    let is_misconfigured = explanation.findings.iter().any(|finding| {
+        finding.level == Level::Fault && matches!(finding.step, Step::Rule | Step::Service)
+    });
     let mut seen = BTreeSet::new();
     for failure in failures.iter().filter(|failure| failure.last_seen >= created) {
         let age = (now.as_second() - failure.last_seen).max(0);
@@ -35,8 +36,10 @@ pub(in crate::why) fn examine(
         {
             continue;
         }
-        // A missing Service or port has no endpoint, however many pods are ready.
-        if has_broken_backend && matches!(failure.reason, FailureReason::NoEndpoint) {
+        // The proxy's own answers only repeat what is wrong with the route.
+        if is_misconfigured
+            && matches!(failure.reason, FailureReason::NoEndpoint | FailureReason::InvalidRule)
+        {
             continue;
         }
 
@@ -48,7 +51,8 @@ pub(in crate::why) fn examine(
             "Failures{endpoint}: {count}, the last {} ago.",
             object_model::time::human(age)
         );
-        let finding = Finding::with_remedies(cause, remedies(route, failure)).with([detail]);
+        let finding = Finding::with_remedies(cause, Vec::from_iter(remedy(route, failure)));
+        let finding = finding.with([detail]).guessing(guess(route, failure));
         explanation.add(finding.rated(level).at(Step::Response));
     }
     if seen.is_empty() {
@@ -84,68 +88,74 @@ fn level(failure: &RouteFailure, age: i64) -> Level {
     }
 }
 
-fn remedies(route: &Object, failure: &RouteFailure) -> Vec<String> {
+fn remedy(route: &Object, failure: &RouteFailure) -> Option<String> {
     use FailureReason as Reason;
 
     let service = failure.service.as_deref().and_then(|service| service.split_once('/'));
     let (home, service) = service.unwrap_or_else(|| (namespace(route), "NAME"));
-    let logs = advice::command!("logs service/{} -n {}", service, home);
-    let logs = format!("Read the backend's log: {logs}");
-    let is_ingress = route.kind() == "Ingress";
-    let annotate = |setting: &str| {
-        advice::command!(
-            "annotate {} -n {} --overwrite nginx.ingress.kubernetes.io/{}",
-            target(route),
-            namespace(route),
-            setting
-        )
-    };
-    let protocol = route.annotation("nginx.ingress.kubernetes.io/backend-protocol");
-    let rewrites = route.annotation("nginx.ingress.kubernetes.io/rewrite-target").is_some();
-    let is_unreached =
-        ["refused", "unreachable", "route"].iter().any(|it| failure.cause.contains(it));
-
-    let change = match failure.reason {
-        Reason::NoEndpoint => format!("Give the Service {service} a ready pod."),
-        Reason::ConnectFailed if is_unreached => {
+    Some(match failure.reason {
+        // The explanation of the Service says why it has none.
+        Reason::NoEndpoint => return None,
+        Reason::ConnectFailed => {
             format!("Check on which address and port the endpoints of Service {service} listen.")
         }
-        Reason::ConnectFailed | Reason::BadResponse if protocol.is_some_and(|it| it != "HTTP") => {
-            format!("If the backend speaks plain HTTP: {}", annotate("backend-protocol=HTTP"))
-        }
-        Reason::BadResponse if is_ingress => {
-            format!("If it speaks only TLS: {}", annotate("backend-protocol=HTTPS"))
-        }
-        Reason::ConnectFailed | Reason::BadResponse => {
-            "Compare the backend's protocol with appProtocol and any BackendTLSPolicy.".to_owned()
-        }
         Reason::ConnectTimeout => "Check that the masters reach the endpoint's machine.".to_owned(),
-        Reason::ResponseTimeout if is_ingress => {
-            format!("If it needs more time: {}", annotate("proxy-read-timeout=300"))
+        Reason::BadRequest if route.kind() == "Ingress" => {
+            let annotate = advice::command!(
+                "annotate {} -n {} --overwrite nginx.ingress.kubernetes.io/proxy-body-size=100m",
+                target(route),
+                namespace(route)
+            );
+            format!("Allow larger bodies: {annotate}")
         }
-        Reason::ResponseTimeout => format!("Or raise the rule's timeouts: {}", edit(route)),
-        Reason::BadRequest if is_ingress => {
-            format!("Allow larger bodies: {}", annotate("proxy-body-size=100m"))
-        }
-        Reason::NotFound if rewrites => {
-            format!("The annotation rewrite-target rewrites the path. Check it: {}", edit(route))
-        }
-        Reason::NotFound => format!(
-            "The backend gets the whole path. If it expects another, rewrite it by {}: {}",
-            if is_ingress { "the annotation rewrite-target" } else { "a URLRewrite filter" },
-            edit(route)
-        ),
         Reason::Denied => format!("If that client should pass, change the guard: {}", edit(route)),
         Reason::AuthenticationFailed => {
             format!("Check that the server of auth-url answers: {}", edit(route))
         }
         Reason::InvalidRule | Reason::BadRequest => format!("Correct the rule: {}", edit(route)),
         Reason::Overloaded => "Lower the load, or add a master.".to_owned(),
-        Reason::BackendError | Reason::ClientLeft | Reason::Other => return vec![logs],
-    };
+        Reason::BadResponse
+        | Reason::ResponseTimeout
+        | Reason::NotFound
+        | Reason::BackendError
+        | Reason::ClientLeft
+        | Reason::Other => {
+            let logs = advice::command!("logs service/{} -n {}", service, home);
+            format!("Read the backend's log: {logs}")
+        }
+    })
+}
 
-    match failure.reason {
-        Reason::BadResponse | Reason::ResponseTimeout => vec![logs, change],
-        _ => vec![change],
-    }
+fn guess(route: &Object, failure: &RouteFailure) -> Option<&'static str> {
+    use FailureReason as Reason;
+
+    let is_ingress = route.kind() == "Ingress";
+    let protocol = route.annotation("nginx.ingress.kubernetes.io/backend-protocol");
+    let rewrites = route.annotation("nginx.ingress.kubernetes.io/rewrite-target").is_some();
+    let is_unreached =
+        ["refused", "unreachable", "route"].iter().any(|it| failure.cause.contains(it));
+
+    Some(match failure.reason {
+        Reason::ConnectFailed if is_unreached => return None,
+        Reason::ConnectFailed | Reason::BadResponse if protocol.is_some_and(|it| it != "HTTP") => {
+            "the backend speaks plain HTTP, and the annotation backend-protocol is wrong."
+        }
+        Reason::BadResponse if is_ingress => {
+            "the backend speaks only TLS, and needs the annotation \
+             nginx.ingress.kubernetes.io/backend-protocol=HTTPS."
+        }
+        Reason::ConnectFailed | Reason::BadResponse => {
+            "the backend's protocol is not that of appProtocol or a BackendTLSPolicy."
+        }
+        Reason::ResponseTimeout if is_ingress => {
+            "the backend needs more time than nginx.ingress.kubernetes.io/proxy-read-timeout gives it."
+        }
+        Reason::ResponseTimeout => "the backend needs more time than the rule's timeouts give it.",
+        Reason::NotFound if rewrites => "the annotation rewrite-target rewrites the path wrongly.",
+        Reason::NotFound if is_ingress => {
+            "the backend expects another path, and needs the annotation rewrite-target."
+        }
+        Reason::NotFound => "the backend expects another path, and needs a URLRewrite filter.",
+        _ => return None,
+    })
 }
