@@ -120,6 +120,24 @@ impl Nodes {
         Ok(self.connect(node).await?.undelete(directory, claim_uid).await?.exists)
     }
 
+    /// The bytes that a directory takes on its disk.
+    #[tasks::boxed]
+    pub(crate) async fn size(&self, node: &str, directory: &str) -> Result<u64> {
+        self.connect(node).await?.size(directory).await
+    }
+
+    /// The bytes that copies may still write to the node. The count may stop at `wanted`.
+    #[tasks::boxed]
+    pub(crate) async fn room(&self, node: &str, wanted: u64) -> Result<u64> {
+        self.connect(node).await?.room(wanted).await
+    }
+
+    /// Ends a directory's sink and renames it, unless it is missing or `to` exists.
+    #[tasks::boxed]
+    pub(crate) async fn rename(&self, node: &str, directory: &str, to: &str) -> Result<()> {
+        self.connect(node).await?.rename(directory, to).await
+    }
+
     async fn connect(&self, node: &str) -> Result<Connection> {
         let place = format!("node {node:?}");
         let connecting = async {

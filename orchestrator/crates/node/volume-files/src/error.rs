@@ -31,7 +31,7 @@ pub enum ErrorKind {
     InUse,
     /// A disk lacks room.
     NoSpace,
-    /// The volume exceeds one of the [`limits`](crate::limits).
+    /// The files exceed one of the [`limits`](crate::limits), or the size of their new volume.
     TooLarge,
     /// The changed files could not be set aside within the longest pause.
     PauseExceeded,

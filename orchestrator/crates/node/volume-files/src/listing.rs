@@ -176,6 +176,21 @@ impl Listing {
     pub fn bytes(&self) -> u64 {
         self.entries.iter().map(Entry::size).sum()
     }
+
+    /// About how much of a disk a copy will take: whole blocks, and none for a chunk of zeros.
+    pub fn estimate_disk_bytes(&self) -> u64 {
+        const BLOCK_BYTES: u64 = 4096;
+        let zeros = Digest::zeros();
+        let bytes_of = |entry: &Entry| match &entry.kind {
+            Kind::Directory => BLOCK_BYTES,
+            Kind::File { size, chunks } => {
+                let holes = chunks.iter().filter(|digest| **digest == zeros).count() * CHUNK_BYTES;
+                size.saturating_sub(holes as u64).next_multiple_of(BLOCK_BYTES)
+            }
+            _ => 0,
+        };
+        self.entries.iter().map(bytes_of).sum()
+    }
 }
 
 impl Entry {

@@ -20,6 +20,8 @@ pub const REQUEST: &str = "orchestrator.local/volume-request";
 pub const STATUS: &str = "orchestrator.local/volume-status";
 /// The annotation with the bytes that the present step has copied.
 pub const COPIED_BYTES: &str = "orchestrator.local/volume-copied-bytes";
+/// The annotation with the error that the present step waits out.
+pub const STALLED: &str = "orchestrator.local/volume-stalled";
 /// The annotation with a list of [`OldCopy`].
 pub const OLD_COPIES: &str = "orchestrator.local/volume-old-copies";
 /// The annotation with the time of the volume's last backup.
@@ -73,8 +75,8 @@ pub enum Action {
     Restore,
     /// Give up the node, and fill the volume from a backup on another.
     Recover,
-    /// After a restore of the cluster: recover if the node is deleted, and restore if it lacks the
-    /// directory.
+    /// After a restore of the cluster, or the removal of a node: recover if the node is deleted, or
+    /// lacks the directory. The former directory stays wherever it is.
     RecoverIfLost,
 }
 
@@ -88,7 +90,7 @@ pub struct Status {
     /// What the request waits for, or why it has ended.
     #[serde(skip_serializing_if = "is_default")]
     pub message: String,
-    /// The number of attempts that have failed.
+    /// The number of attempts that have failed. Of a restore, interruptions are not counted.
     #[serde(skip_serializing_if = "is_default")]
     pub failures: u32,
     /// The node that the volumes go to.
@@ -103,6 +105,31 @@ pub struct Status {
     /// The uids of the pods that were bound before the hold, and so may be running.
     #[serde(skip_serializing_if = "is_default")]
     pub pods: Vec<String>,
+    /// The nodes on which the volumes have found no room. They are tried last.
+    #[serde(skip_serializing_if = "is_default")]
+    pub full_nodes: Vec<String>,
+    /// The oldest backup that a recovery has passed over.
+    #[serde(skip_serializing_if = "is_default")]
+    pub damage: Option<Damage>,
+}
+
+/// A backup that could not be restored.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Damage {
+    /// The [`Backup::time`] of that backup.
+    pub time: String,
+    /// When the damage was found.
+    pub found: String,
+    pub cause: String,
+}
+
+impl Damage {
+    /// What the user must know of it.
+    pub fn warning(&self) -> String {
+        let Self { time, cause, .. } = self;
+        format!("the backup of {time} is damaged, so an OLDER one is restored: {cause}")
+    }
 }
 
 /// The step that a request has reached.
@@ -146,6 +173,12 @@ pub struct Transfer {
     /// directory, and a recovery leaves the new one empty.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backup: Option<Backup>,
+    /// About how much of the disk the directory will take; 0 if that is unknown.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub bytes: u64,
+    /// The path of an interrupted attempt's directory on the same node. It is renamed to `path`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub resumes: Option<String>,
 }
 
 /// One backup of a volume: a version in a repository.
@@ -154,7 +187,7 @@ pub struct Backup {
     /// The repository's folder in the backup place.
     pub volume: String,
     pub version: String,
-    /// When the backup was made. Only for display.
+    /// When the backup was made, in whole seconds.
     pub time: String,
 }
 

@@ -7,16 +7,22 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 
 use api::kinds::PERSISTENT_VOLUME;
-use api::volume_requests::{Action, Backup, COPIED_BYTES, Request, Status, Transfer, Volume};
+use api::object::escape;
+use api::volume_requests::{
+    Action, Backup, COPIED_BYTES, Damage, Request, STALLED, Status, Transfer, Volume,
+};
 use api::{Key, Object};
+use controller_runtime::Severity;
 use master_runtime::Api;
 use registry::Subresource;
 use volume_files::{Entry, ErrorKind, Kind, Listing, Progress, State, Time};
 
 use crate::client::Target;
 use crate::mover::Mover;
+use crate::mover::patient::Patient;
 use crate::mover::plan::{self, Facts, Outcome, Task};
 use crate::mover::prepare::TaskResult;
+use crate::mover::write::WAITING;
 use crate::restic::Damaged;
 
 /// The interval at which a copy checks that it is still wanted, and reports its progress.
@@ -26,6 +32,14 @@ const EARLY_ROUNDS_MAX: usize = 3;
 /// After a round of so few bytes, another would not shorten the downtime.
 const SMALL_BYTES: u64 = 32 << 20;
 
+/// What a running copy shows to its supervisor.
+#[derive(Default)]
+struct Report {
+    progress: Mutex<Progress>,
+    /// The error that the copy is waiting out.
+    stalled: Mutex<Option<String>>,
+}
+
 impl Mover {
     /// Runs [`Task::Copy`] or [`Task::CopyLast`].
     pub(crate) async fn copy(&self, facts: &Facts, task: &Task, api: &Api) -> Outcome {
@@ -33,16 +47,16 @@ impl Mover {
         // Until the copy has come to its end, the attempt counts as interrupted.
         let attempt = self.attempts.lock().remove(name);
 
-        let progress = Mutex::new(Progress::default());
+        let report = Report::default();
         let copied = async {
             match task {
-                Task::CopyLast => self.copy_last(facts, &progress).await,
-                _ => self.copy_first(facts, &progress).await,
+                Task::CopyLast => self.copy_last(facts, &report.progress).await,
+                _ => self.copy_first(facts, &report).await,
             }
         };
         let outcome = tokio::select! {
             copied = Box::pin(copied) => copied.unwrap_or_else(|outcome| outcome),
-            outcome = Box::pin(self.supervise(name, &progress, api)) => return outcome,
+            outcome = Box::pin(self.supervise(name, &report, api)) => return outcome,
         };
 
         if matches!(outcome, Outcome::Done | Outcome::Waiting(_)) {
@@ -52,8 +66,9 @@ impl Mover {
     }
 
     /// Reports the progress until the attempt meets an obstacle.
-    async fn supervise(&self, name: &str, progress: &Mutex<Progress>, api: &Api) -> Outcome {
+    async fn supervise(&self, name: &str, report: &Report, api: &Api) -> Outcome {
         let key = Key::cluster(name);
+        let mut stalled = None;
         loop {
             tokio::time::sleep(TICK).await;
             let Some(facts) = self.facts(&key).await else {
@@ -65,10 +80,21 @@ impl Mover {
                 return outcome(message);
             }
 
-            let Progress { bytes_done, bytes_total, .. } = *progress.lock();
+            let former = std::mem::replace(&mut stalled, report.stalled.lock().clone());
+            if let (None, Some(why)) = (former, &stalled) {
+                self.report(name, (Severity::Warning, WAITING, why.clone()), api);
+            }
+
+            let Progress { bytes_done, bytes_total, .. } = *report.progress.lock();
             let text = format!("{bytes_done}/{bytes_total}");
             let set = |stored: &mut Object| {
                 stored.set_annotation(COPIED_BYTES, &text);
+                match &stalled {
+                    Some(why) => stored.set_annotation(STALLED, why),
+                    None => {
+                        stored.remove(&format!("/metadata/annotations/{}", escape(STALLED)));
+                    }
+                }
                 Ok(())
             };
             if let Err(error) = api.modify(&PERSISTENT_VOLUME, &key, Subresource::Main, set).await {
@@ -79,21 +105,30 @@ impl Mover {
 
     /// Fills the new directories while the pods still run: from a backup, with nothing, or from the
     /// present directory.
-    async fn copy_first(&self, facts: &Facts, progress: &Mutex<Progress>) -> TaskResult<Outcome> {
+    async fn copy_first(&self, facts: &Facts, report: &Report) -> TaskResult<Outcome> {
         let (request, status) = request_and_status(&facts.volume);
         let _permit = self.copying.acquire().await;
         for (member, transfer) in facts.group.iter().zip(&status.transfers) {
             let target = self.target(transfer);
+            if let Some(former) = &transfer.resumes {
+                let renamed =
+                    self.directories.rename(&status.node, name_of(former), &target.directory);
+                renamed.await.map_err(|error| failure(&error))?;
+            }
+
             match &transfer.backup {
                 Some(backup) => {
-                    self.restore(backup, &status.node, &target, progress).await?;
+                    let restore = self.open_backup(backup, &request).await?;
+                    let source = Patient { restore, stalled: &report.stalled, failure: None };
+                    self.restore(backup, source, (&status.node, &target), &report.progress).await?;
                 }
                 None if request.action != Action::Move => {
                     let made = self.make_empty(&status.node, &target).await;
                     made.map_err(|error| failure(&error))?;
                 }
                 None => {
-                    let copied = self.mirror(member, (&status.node, &target), false, progress);
+                    let copied =
+                        self.mirror(member, (&status.node, &target), false, &report.progress);
                     copied.await.map_err(|error| failure(&error))?;
                 }
             }
@@ -101,9 +136,11 @@ impl Mover {
 
         match request.action {
             Action::Move | Action::Restore => return Ok(self.check_budgets(facts).await),
-            // Someone may have put the directory back meanwhile.
-            Action::RecoverIfLost if facts.nodes.contains_key(facts.volume.node()) => {
-                self.ensure_lost(&facts.volume).await.map_err(|outcome| match outcome {
+            // The node may have joined again, or someone may have put the directory back.
+            Action::RecoverIfLost
+                if self.nodes.get(&Key::cluster(facts.volume.node())).is_some() =>
+            {
+                self.ensure_all_lost(facts).await.map_err(|outcome| match outcome {
                     Outcome::Waiting(why) => Outcome::Interrupted(why),
                     other => other,
                 })?;
@@ -193,23 +230,26 @@ impl Mover {
     async fn restore(
         &self,
         backup: &Backup,
-        node: &str,
-        target: &Target,
+        mut source: Patient<'_>,
+        (node, target): (&str, &Target),
         progress: &Mutex<Progress>,
     ) -> TaskResult<()> {
-        let sources = self.sources().await?;
-        let what = format!("backup {:.8} of {}", backup.version, backup.time);
-        let source = sources.read(&backup.volume, &backup.version).await;
-        let mut source = source.map_err(|error| backup_failure(&error.context(what.clone())))?;
-
         let copied = async {
             let mut sink = self.directories.sink(node, target).await?;
             volume_files::copy(&mut source, &mut *sink, &|now| *progress.lock() = now).await
         };
         let copied = copied.await;
-        source.close().await;
-        copied.map(drop).map_err(|error| failure(&error.context(what)))
+        source.restore.close().await;
+
+        if let Some(error) = source.failure {
+            return Err(restore_failure(backup, error));
+        }
+        copied.map(drop).map_err(|error| failure(&error.context(describe(backup))))
     }
+}
+
+fn describe(backup: &Backup) -> String {
+    format!("backup {:.8} of {}", backup.version, backup.time)
 }
 
 /// The last part of a directory's path, by which its node knows it.
@@ -217,18 +257,39 @@ pub(crate) fn name_of(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// The outcome of an error in reading a backup. Only damage is final.
+/// The outcome of an error in reading the backups. Only damage is final at once.
 pub(crate) fn backup_failure(error: &anyhow::Error) -> Outcome {
     let why = format!("{error:#}");
-    if error.is::<Damaged>() { Outcome::Failed(why) } else { Outcome::Interrupted(why) }
+    if error.is::<Damaged>() {
+        Outcome::Failed(why)
+    } else if bucket::is_passing(error) {
+        Outcome::Interrupted(why)
+    } else {
+        Outcome::Errored(why)
+    }
+}
+
+/// The outcome of an error in reading this one backup. An older one may be sound.
+pub(crate) fn restore_failure(backup: &Backup, error: anyhow::Error) -> Outcome {
+    match backup_failure(&error.context(describe(backup))) {
+        Outcome::Failed(cause) => {
+            let found = api::time::seconds(Timestamp::now());
+            Outcome::Damaged(Damage { time: backup.time.clone(), found, cause })
+        }
+        outcome => outcome,
+    }
 }
 
 /// The outcome of a failed copy: final if another attempt would fail too.
 fn failure(error: &volume_files::Error) -> Outcome {
-    use ErrorKind::{Invalid, NoSpace, NotFound, TooLarge, Unsupported};
+    let why = error.to_string();
     match error.kind {
-        NotFound | Unsupported | NoSpace | TooLarge | Invalid => Outcome::Failed(error.to_string()),
-        _ => Outcome::Interrupted(error.to_string()),
+        ErrorKind::NotFound | ErrorKind::Unsupported | ErrorKind::TooLarge | ErrorKind::Invalid => {
+            Outcome::Failed(why)
+        }
+        ErrorKind::NoSpace => Outcome::DiskFull(why),
+        ErrorKind::Unavailable | ErrorKind::InUse => Outcome::Interrupted(why),
+        ErrorKind::PauseExceeded | ErrorKind::Other => Outcome::Errored(why),
     }
 }
 

@@ -146,16 +146,18 @@ impl Mover {
             volume.active_status().or_else(|| volume.answer().filter(|it| !it.phase.is_final()));
         let listed = status.iter().flat_map(|status| &status.transfers);
         let mut members = Vec::from_iter(listed.filter_map(|it| self.volume(&it.volume)));
-        let is_beside = |other: &Volume| other.node() == volume.node();
+        // While their node exists, only the volumes that may be lost too are recovered together.
+        let may_be_lost =
+            |it: &Volume| it.open_request().is_some_and(|it| it.action == Action::RecoverIfLost);
+        let is_only_lost =
+            may_be_lost(volume) && self.nodes.get(&Key::cluster(volume.node())).is_some();
+        let is_beside =
+            |other: &Volume| other.node() == volume.node() && (!is_only_lost || may_be_lost(other));
         let is_switching = status.is_some_and(|status| status.phase == Phase::Switching);
         members.retain(|member| is_switching || is_beside(member));
 
-        // Other volumes have to follow only if this one changes its node.
-        let changes_node = volume.open_request().is_some_and(|request| match request.action {
-            Action::Move | Action::Recover => true,
-            Action::Restore => false,
-            Action::RecoverIfLost => self.nodes.get(&Key::cluster(volume.node())).is_none(),
-        });
+        // Other volumes have to follow only if this one may change its node.
+        let changes_node = volume.open_request().is_some_and(|it| it.action != Action::Restore);
         if !changes_node && volume.active_status().is_none() {
             members.clear();
         }
@@ -205,9 +207,17 @@ impl Mover {
 
         let active = self.active();
         let mut taken = active.iter().flat_map(|status| &status.transfers);
-        let pause = self.pauses.lock().get(&volume.name).copied();
+        let pause = self.pauses.lock().get(&volume.name).map(|pause| pause.end);
+        // Of several requests for one group, the one that has begun goes on, and keeps its files.
+        let has_begun = |it: &Volume| {
+            it.answer()
+                .is_some_and(|status| !status.phase.is_final() && !status.transfers.is_empty())
+        };
+        let first = if has_begun(volume) { None } else { group.iter().find(|it| has_begun(it)) };
         if let Some(it) = taken.find(|it| group.iter().any(|member| member.name == it.volume)) {
             Some(format!("another request is working on {}", it.volume))
+        } else if let Some(first) = first {
+            Some(format!("another request is working on {}", first.name))
         } else if active.iter().filter(|it| it.phase != Phase::Blocked).count() >= ACTIVE_MAX {
             Some(format!("{ACTIVE_MAX} other requests are being carried out"))
         } else if pause.is_some_and(|end| end > Instant::now()) {

@@ -2,16 +2,18 @@
 //!
 //! Users ask by [annotations](api::volume_requests). For each volume with one, the elected master
 //! gathers `facts`, takes the step of the pure `plan`, and `write`s the result. A step that needs
-//! more than a write is a task: `prepare` begins an attempt and finds its `backups`, `copy` fills
-//! its directories, and `evict` stops its pods. After a restore of the cluster, `restored` makes
-//! the requests.
+//! more than a write is a task: `prepare` begins an attempt and finds its `backups` and its
+//! `place`, `copy` fills its directories from a node or a `patient` reader, and `evict` stops its
+//! pods. After a restore of the cluster, `restored` makes the requests.
 
 mod plan;
 mod facts;
 mod write;
 mod prepare;
 mod backups;
+mod place;
 mod copy;
+mod patient;
 mod evict;
 mod restored;
 
@@ -21,7 +23,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use api::Key;
@@ -42,6 +43,7 @@ use scheduler::relocate::Relocator;
 
 use self::facts::{Watched, parse};
 use self::plan::{Facts, Outcome, Step, Task};
+use self::write::Pause;
 use crate::backup::Sources;
 use crate::client::Nodes;
 
@@ -114,8 +116,8 @@ struct Mover {
     directories: Nodes,
     /// By volume, the generation of the attempt that this term has begun.
     attempts: Mutex<BTreeMap<String, u64>>,
-    /// By volume, the end of the pause after a failed attempt.
-    pauses: Mutex<BTreeMap<String, Instant>>,
+    /// By volume, the pause before its next attempt.
+    pauses: Mutex<BTreeMap<String, Pause>>,
     /// Held from the choice of a node until the cache shows the attempt.
     choosing: tokio::sync::Mutex<()>,
     /// Limits the copies that run beside pods. The plan's own limit is not enough, since a request
@@ -207,6 +209,18 @@ impl Mover {
         outcome: Outcome,
         api: &Api,
     ) -> Result<Next, Error> {
+        // An attempt that has not begun leaves no change by which `write` would notice its end.
+        match (task, &outcome) {
+            (Task::Prepare, Outcome::Unplaced { .. }) => self.await_room(&facts.volume.name),
+            (
+                Task::Prepare,
+                Outcome::Interrupted(_) | Outcome::Errored(_) | Outcome::Damaged(_),
+            ) => {
+                self.back_off(&facts.volume.name);
+            }
+            _ => {}
+        }
+
         let after = plan::conclude(facts, task, outcome);
         if after == facts.volume {
             return Ok(Next::After(if *task == Task::CopyLast { POLL } else { RECHECK }));

@@ -1,23 +1,21 @@
-//! Begins an attempt: finds the backups, chooses the node, and names the new directories.
+//! Begins an attempt: finds and measures its sources, and names the new directories.
 
-use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
 
 use api::Key;
 use api::kinds::storage::generation;
 use api::kinds::{JOB, REPLICA_SET, REPLICATION_CONTROLLER, STATEFUL_SET};
 use api::volume_requests::{Action, Backup, Directory, Request, Transfer, Volume};
 use controller_runtime::local_path::{self, ROOT_ANNOTATION};
-use controller_runtime::view::Pod;
 use controller_runtime::{Error, Next};
 use master_runtime::Api;
-use scheduler::relocate::Relocation;
 
 use crate::mover::Mover;
-use crate::mover::copy::name_of;
-use crate::mover::facts::is_ready;
+use crate::mover::copy::{name_of, restore_failure};
+use crate::mover::place::{NoPlace, Place};
 use crate::mover::plan::{self, Facts, Outcome, Step, Task};
 
 /// The result of one part of a task. An `Err` ends the task early with that outcome.
@@ -27,8 +25,8 @@ impl Mover {
     /// Runs [`Task::Prepare`].
     pub(crate) async fn prepare(&self, facts: &Facts, api: &Api) -> Result<Next, Error> {
         let request = facts.volume.request.clone().unwrap_or_default();
-        let backups = match self.find_sources(facts, &request, api).await {
-            Ok(backups) => backups,
+        let transfers = match self.find_sources(facts, &request, api).await {
+            Ok(transfers) => transfers,
             Err(outcome) => return self.conclude(facts, &Task::Prepare, outcome, api).await,
         };
 
@@ -40,36 +38,68 @@ impl Mover {
             |now: &Facts| now.group == facts.group && plan::plan(now) == Step::Run(Task::Prepare);
         let Some(facts) = again.filter(is_same) else { return Ok(Next::After(Duration::ZERO)) };
 
-        let generation = plan::next_generation(&facts);
-        let outcome = match self.choose_node(&facts, &request) {
-            Ok((node, root)) => {
-                self.attempts.lock().insert(facts.volume.name.clone(), generation);
-                let transfers = facts.group.iter().zip(backups).map(|(member, backup)| {
-                    let view = self.view(&member.name).unwrap_or_default();
-                    let present = Path::new(view.spec.local["path"].as_str().unwrap_or_default());
-                    let path = local_path::generation_path(&root, present, generation);
-                    Transfer {
-                        volume: member.name.clone(),
-                        path: path.display().to_string(),
-                        backup,
-                    }
-                });
-                Outcome::Prepared { node, transfers: transfers.collect() }
-            }
-            Err(why) if request.action == Action::RecoverIfLost => Outcome::Waiting(why),
-            Err(why) => Outcome::Failed(why),
-        };
+        let outcome = self.place(&facts, &request, transfers, api).await;
         self.conclude(&facts, &Task::Prepare, outcome, api).await
     }
 
-    /// Checks the request's preconditions, and returns the [`Transfer::backup`] of each volume of
+    /// Chooses the node for `transfers`, and gives them their paths there.
+    async fn place(
+        &self,
+        facts: &Facts,
+        request: &Request,
+        mut transfers: Vec<Transfer>,
+        api: &Api,
+    ) -> Outcome {
+        let begun = match self.find_begun(&facts.volume).await {
+            Ok(begun) => begun,
+            Err(error) => return Outcome::Interrupted(error.to_string()),
+        };
+        let has_node = facts.nodes.contains_key(facts.volume.node());
+        let may_leave = match request.action {
+            Action::Restore if has_node => false,
+            // Lost files go to another node if their own has no room, and their pods can follow.
+            Action::RecoverIfLost if has_node => {
+                !facts.pods.is_empty() && self.refuse_pinned_pods(facts, api).await.is_ok()
+            }
+            _ => true,
+        };
+
+        let needed = transfers.iter().map(|transfer| transfer.bytes).sum();
+        let chosen = self.choose_node(facts, request, needed, &begun, may_leave).await;
+        let Place { node, root } = match chosen {
+            Ok(place) => place,
+            Err(NoPlace { why, full }) => {
+                let is_unknown = |name: &String| self.nodes.get(&Key::cluster(name)).is_none();
+                if request.action == Action::Move || request.to.as_ref().is_some_and(is_unknown) {
+                    return Outcome::Failed(why);
+                }
+                return Outcome::Unplaced { why, transfers, full };
+            }
+        };
+
+        let generation = plan::next_generation(facts);
+        self.attempts.lock().insert(facts.volume.name.clone(), generation);
+        let is_resumed = facts.volume.answer().is_some_and(|last| last.node == node);
+        for transfer in &mut transfers {
+            let view = self.view(&transfer.volume).unwrap_or_default();
+            let present = Path::new(view.spec.local["path"].as_str().unwrap_or_default());
+            let path = local_path::generation_path(&root, present, generation);
+            transfer.path = path.display().to_string();
+            if is_resumed {
+                transfer.resumes = begun.paths.get(&transfer.volume).cloned();
+            }
+        }
+        Outcome::Prepared { node, transfers }
+    }
+
+    /// Checks the request's preconditions, and returns a transfer without a path for each volume of
     /// the group.
     async fn find_sources(
         &self,
         facts: &Facts,
         request: &Request,
         api: &Api,
-    ) -> TaskResult<Vec<Option<Backup>>> {
+    ) -> TaskResult<Vec<Transfer>> {
         let volume = &facts.volume;
         if request.action == Action::RecoverIfLost {
             self.ensure_no_newer_files(volume).await?;
@@ -77,7 +107,7 @@ impl Mover {
         match request.action {
             Action::Move | Action::Recover => self.refuse_pinned_pods(facts, api).await?,
             Action::RecoverIfLost if facts.nodes.contains_key(volume.node()) => {
-                self.ensure_lost(volume).await?;
+                self.ensure_all_lost(facts).await?;
             }
             // Without a pod's constraints, the volume could end up where that pod cannot run.
             Action::RecoverIfLost if facts.pods.is_empty() => {
@@ -92,11 +122,84 @@ impl Mover {
             }
             Action::Restore | Action::RecoverIfLost => {}
         }
-
-        if request.action == Action::Move {
-            return Ok(vec![None; facts.group.len()]);
+        if let Some(transfers) = plan::known_transfers(facts) {
+            return Ok(transfers);
         }
-        self.find_backups(&facts.group, request).await
+
+        let backups = match request.action {
+            Action::Move => vec![None; facts.group.len()],
+            _ => self.find_sound_backups(facts, request).await?,
+        };
+        let mut transfers = Vec::new();
+        for (member, backup) in facts.group.iter().zip(backups) {
+            let bytes = self.measure(member, backup.as_ref(), request).await?;
+            let volume = member.name.clone();
+            transfers.push(Transfer { volume, backup, bytes, ..Transfer::default() });
+        }
+        Ok(transfers)
+    }
+
+    /// The backups of the group: those that were asked for, or else those before a damaged one.
+    async fn find_sound_backups(
+        &self,
+        facts: &Facts,
+        request: &Request,
+    ) -> TaskResult<Vec<Option<Backup>>> {
+        let volume = &facts.volume;
+        let Some(damage) = volume.answer().and_then(|status| status.damage.as_ref()) else {
+            let found = self.find_backups(&facts.group, request).await;
+            // On their own node, a volume without a backup fails alone, and leaves the group.
+            if let Err(Outcome::Failed(why)) = &found
+                && request.action == Action::RecoverIfLost
+                && facts.nodes.contains_key(volume.node())
+                && self.find_backups(std::slice::from_ref(volume), request).await.is_ok()
+            {
+                return Err(Outcome::Waiting(why.clone()));
+            }
+            return found;
+        };
+
+        let time: Timestamp = api::time::parse(&damage.time).unwrap_or_default();
+        let at = time.checked_sub(SignedDuration::from_nanos(1)).ok();
+        let earlier = Request { version: None, at, ..request.clone() };
+        let asking = |member: &Volume| Volume { request: Some(earlier.clone()), ..member.clone() };
+        let group: Vec<_> = facts.group.iter().map(asking).collect();
+        match self.find_backups(&group, &earlier).await {
+            Err(Outcome::Failed(why)) => Err(Outcome::Failed(format!("{}; {why}", damage.cause))),
+            found => found,
+        }
+    }
+
+    /// The bytes that the new directory of `volume` will take; 0 if its node cannot tell.
+    async fn measure(
+        &self,
+        volume: &Volume,
+        backup: Option<&Backup>,
+        request: &Request,
+    ) -> TaskResult<u64> {
+        if let Some(backup) = backup {
+            let restore = self.open_backup(backup, request).await?;
+            let bytes = restore.disk_bytes();
+            restore.close().await;
+            return Ok(bytes);
+        }
+
+        match &volume.directory {
+            Some(Directory { node, path }) if request.action == Action::Move => {
+                Ok(self.directories.size(node, name_of(path)).await.unwrap_or(0))
+            }
+            _ => Ok(0),
+        }
+    }
+
+    /// Opens a backup for reading.
+    pub(crate) async fn open_backup(
+        &self,
+        backup: &Backup,
+        _request: &Request,
+    ) -> TaskResult<crate::restic::Restore> {
+        let opened = self.sources().await?.read(&backup.volume, &backup.version).await;
+        opened.map_err(|error| restore_failure(backup, error))
     }
 
     /// Looks on all nodes for the directory that a move or restore gave the volume after the restored
@@ -133,11 +236,8 @@ impl Mover {
                 Ok(false) => {}
                 Ok(true) => return Err(Outcome::NewerFiles(Directory { node, path })),
                 Err(_) => {
-                    outcome = Err(Outcome::Waiting(format!(
-                        "node {node} may have its newest files, and does not answer; if it is gone \
-                         for good, use `{}` on a master",
-                        advice::for_client!("node remove {}", node)
-                    )));
+                    let state = "may have its newest files, and does not answer";
+                    outcome = Err(Outcome::Waiting(plan::if_gone(&node, state)));
                 }
             }
         }
@@ -165,9 +265,24 @@ impl Mover {
         })
     }
 
+    /// Succeeds only if the files of the whole group are lost. A volume that has its files ends its
+    /// own request, and so leaves the group.
+    pub(crate) async fn ensure_all_lost(&self, facts: &Facts) -> TaskResult<()> {
+        self.ensure_lost(&facts.volume).await?;
+        for other in facts.group.iter().filter(|member| member.name != facts.volume.name) {
+            let is_lost = self.ensure_no_newer_files(other).await.is_ok()
+                && self.ensure_lost(other).await.is_ok();
+            if !is_lost {
+                let why = format!("the volume {} of its pod may still have its files", other.name);
+                return Err(Outcome::Waiting(why));
+            }
+        }
+        Ok(())
+    }
+
     /// Succeeds only if the volume's node answers that it lacks the files, or the volume never had
     /// any.
-    pub(crate) async fn ensure_lost(&self, volume: &Volume) -> TaskResult<()> {
+    async fn ensure_lost(&self, volume: &Volume) -> TaskResult<()> {
         let Some(directory) = &volume.directory else { return Ok(()) };
         let node = &directory.node;
         match self.has_directory(node, volume, name_of(&directory.path)).await {
@@ -175,10 +290,7 @@ impl Mover {
             Ok(true) => Err(Outcome::FilesPresent),
             Err(error) => {
                 logging::debug!(volume = volume.name, "{error}");
-                Err(Outcome::Waiting(format!(
-                    "node {node} does not answer; if it is gone for good, use `{}`",
-                    advice::for_client!("volume recover --node {}", node)
-                )))
+                Err(Outcome::Waiting(plan::if_gone(node, "does not answer")))
             }
         }
     }
@@ -205,89 +317,5 @@ impl Mover {
             }
         }
         Ok(())
-    }
-
-    /// Chooses the target node. Returns its name, and the directory in which it keeps volumes.
-    fn choose_node(&self, facts: &Facts, request: &Request) -> Result<(String, String), String> {
-        let present = facts.volume.node();
-        let stays = matches!(request.action, Action::Restore | Action::RecoverIfLost)
-            && facts.nodes.contains_key(present);
-        if stays {
-            return Ok((present.to_owned(), self.root_of(present, &[])?));
-        }
-
-        let mut pods = self.pods_of(&facts.group);
-        // A pod that is being deleted stands for its successor, until that exists.
-        if pods.iter().any(|pod| !pod.meta.is_deleting()) {
-            pods.retain(|pod| !pod.meta.is_deleting());
-        }
-
-        // The pods that the last attempt has evicted may not be back yet, so keep its choice.
-        let last_attempt = if pods.is_empty() { facts.volume.answer() } else { None };
-        let last_node = last_attempt.map(|status| &status.node);
-        let last_node = last_node.filter(|node| self.root_of(node, &facts.group).is_ok());
-        let nodes = match request.to.as_ref().or(last_node) {
-            Some(node) if pods.is_empty() => {
-                return Ok((node.clone(), self.root_of(node, &facts.group)?));
-            }
-            Some(node) => {
-                self.root_of(node, &facts.group)?;
-                vec![node.clone()]
-            }
-            None => {
-                let names = self.nodes.keys().into_iter().map(|key| key.name);
-                let is_usable = |name: &String| self.root_of(name, &facts.group).is_ok();
-                names.filter(|name| name != present && is_usable(name)).collect()
-            }
-        };
-        if nodes.is_empty() {
-            return Err("no other node is ready and offers volumes of its class".to_owned());
-        }
-
-        // Among these candidates, the scheduler decides by the pods' constraints.
-        let volumes = facts.group.iter().map(|member| member.name.clone()).collect();
-        let relocation = Relocation { pods, volumes, nodes, assumed: self.assumed() };
-        let place = request
-            .to
-            .as_ref()
-            .map_or_else(|| "any other node".to_owned(), |to| format!("node {to}"));
-        let node = self.relocator.choose_node(relocation);
-        let node = node.map_err(|why| format!("it cannot go to {place}: {why}"))?;
-        Ok((node.clone(), self.root_of(&node, &[])?))
-    }
-
-    /// The directory in which a node keeps volumes, or why the node cannot take `volumes`.
-    fn root_of(&self, name: &str, volumes: &[Volume]) -> Result<String, String> {
-        let node = self.nodes.get(&Key::cluster(name));
-        let node = node.ok_or_else(|| format!("there is no node {name}"))?;
-        if !is_ready(&node) {
-            return Err(format!("node {name} is not ready"));
-        }
-
-        let views = volumes.iter().filter_map(|volume| self.view(&volume.name));
-        let mut classes = views.filter_map(|view| self.classes.get(&Key::cluster(view.class())));
-        if let Some(class) = classes.find(|class| !class.provisions_for(&node.meta.labels)) {
-            return Err(format!("the class {} does not allow node {name}", class.meta.name));
-        }
-
-        let root = node.meta.annotation(ROOT_ANNOTATION).map(str::to_owned);
-        root.ok_or_else(|| format!("node {name} offers no directory for volumes"))
-    }
-
-    /// Maps each pod's UID to the node that its volume is moving to or, for an unscheduled pod, is
-    /// on.
-    fn assumed(&self) -> BTreeMap<String, String> {
-        let with_volume = |pod: Arc<Pod>| {
-            let volume = self.volumes_of(&pod).pop().filter(|it| it.directory.is_some())?;
-            Some((pod.meta.uid.clone(), volume.node().to_owned()))
-        };
-        let waiting = self.pods.list().into_iter().filter(|pod| pod.node.is_empty());
-        let mut assumed = BTreeMap::from_iter(waiting.filter_map(with_volume));
-
-        for status in self.active() {
-            let pods = status.transfers.iter().flat_map(|transfer| self.users(&transfer.volume));
-            assumed.extend(pods.map(|pod| (pod.meta.uid.clone(), status.node.clone())));
-        }
-        assumed
     }
 }

@@ -8,7 +8,7 @@ use api::kinds::PERSISTENT_VOLUME;
 use api::kinds::storage::{HELD, LOCAL_PATH_NODE};
 use api::object::escape;
 use api::volume_requests::{
-    COPIED_BYTES, OLD_COPIES, Phase, REQUEST, STATUS, Status, Volume, to_json,
+    COPIED_BYTES, OLD_COPIES, Phase, REQUEST, STALLED, STATUS, Status, Volume, to_json,
 };
 use api::{Key, Object};
 use controller_runtime::view::ObjectRef;
@@ -22,7 +22,18 @@ use crate::mover::facts::parse;
 /// Keeps a deleted volume until its nodes have the orders for its other directories.
 const FINALIZER: &str = "orchestrator.local/volume-mover";
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How often the nodes are asked for room that a request lacks.
+const ROOM_PERIOD: Duration = Duration::from_secs(5);
+/// The reason of the Event about a request that waits for its bucket, a node or room.
+pub(crate) const WAITING: &str = "VolumeRequestWaiting";
+
+/// The wait before a request's next attempt.
+pub(crate) struct Pause {
+    pub(crate) end: Instant,
+    /// The attempts that have ended early in this term.
+    attempts: u32,
+}
 
 impl Mover {
     /// Changes a volume from `before` to `after`, and waits until the cache shows it. Fails with a
@@ -48,7 +59,9 @@ impl Mover {
         let written = api.modify(&PERSISTENT_VOLUME, &key, Subresource::Main, change).await?;
 
         self.remember(before, after);
-        self.report(before, after, api);
+        if let Some(event) = event(before, after) {
+            self.report(&after.name, event, api);
+        }
         self.volumes.wait_for(written.resource_version().unwrap_or(0)).await;
         Ok(())
     }
@@ -69,20 +82,32 @@ impl Mover {
             self.attempts.lock().remove(&after.name);
         }
 
-        let failures = |volume: &Volume| volume.answer().map_or(0, |status| status.failures);
         if after.open_request().is_none() {
             self.pauses.lock().remove(&after.name);
-        } else if failures(after) > failures(before) {
-            let pause = base::backoff::delay(PAUSE_FIRST, PAUSE_MAX, failures(after));
-            self.pauses.lock().insert(after.name.clone(), Instant::now() + pause);
+        } else if before.active_status().is_some() && after.active_status().is_none() {
+            self.back_off(&after.name);
         }
     }
 
-    fn report(&self, before: &Volume, after: &Volume, api: &Api) {
-        let Some((severity, reason, message)) = event(before, after) else { return };
-        logging::info!(volume = after.name, reason, "{message}");
-        let volume = self.view(&after.name).map(|volume| ObjectRef::to(&*volume));
-        let claim = self.claim_of(&after.name).map(|claim| ObjectRef::to(&*claim));
+    /// Delays a volume's next attempt, each time for longer.
+    pub(crate) fn back_off(&self, name: &str) {
+        let mut pauses = self.pauses.lock();
+        let attempts = pauses.get(name).map_or(0, |pause| pause.attempts).saturating_add(1);
+        let end = Instant::now() + base::backoff::delay(PAUSE_FIRST, PAUSE_MAX, attempts);
+        pauses.insert(name.to_owned(), Pause { end, attempts });
+    }
+
+    /// Delays a volume's next search for a node.
+    pub(crate) fn await_room(&self, name: &str) {
+        let end = Instant::now() + ROOM_PERIOD;
+        self.pauses.lock().entry(name.to_owned()).or_insert(Pause { end, attempts: 0 }).end = end;
+    }
+
+    /// Reports an Event about a volume and its claim.
+    pub(crate) fn report(&self, name: &str, (severity, reason, message): Event, api: &Api) {
+        logging::info!(volume = name, reason, "{message}");
+        let volume = self.view(name).map(|volume| ObjectRef::to(&*volume));
+        let claim = self.claim_of(name).map(|claim| ObjectRef::to(&*claim));
         for about in volume.into_iter().chain(claim) {
             api.report(&about, severity, reason, message.clone());
         }
@@ -113,6 +138,7 @@ fn apply(stored: &mut Object, before: &Volume, after: &Volume) {
     set(HELD, after.hold.clone());
     set(OLD_COPIES, (!after.old_copies.is_empty()).then(|| to_json(&after.old_copies)));
     set(COPIED_BYTES, None);
+    set(STALLED, None);
 
     if let Some(directory) = &after.directory
         && after.directory != before.directory
@@ -132,18 +158,31 @@ fn apply(stored: &mut Object, before: &Volume, after: &Volume) {
     }
 }
 
-/// The severity, reason and message of the Event for a change, if it deserves one.
-fn event(before: &Volume, after: &Volume) -> Option<(Severity, &'static str, String)> {
+/// The severity, reason and message of an Event.
+type Event = (Severity, &'static str, String);
+
+/// The Event for a change, if it deserves one.
+fn event(before: &Volume, after: &Volume) -> Option<Event> {
     if after.directory != before.directory {
         let message = format!("The volume has a new directory on node {}", after.node());
         return Some((Severity::Normal, "VolumeSwitched", message));
     }
 
-    let Status { id, phase, message, node, transfers, .. } = after.status.as_ref()?;
+    let Status { id, phase, message, node, transfers, damage, .. } = after.status.as_ref()?;
     let former = before.status.as_ref().filter(|status| status.id == *id);
+    if damage.as_ref() != former.and_then(|status| status.damage.as_ref()) {
+        return Some((Severity::Warning, "VolumeBackupDamaged", message.clone()));
+    }
+
+    let is_new = former.is_none_or(|status| status.message != *message);
     let former = former.map_or(Phase::Pending, |status| status.phase);
     let own = transfers.iter().find(|transfer| transfer.volume == after.name);
     Some(match (former, phase) {
+        (Phase::Pending, Phase::Pending) if is_new => {
+            // A request without transfers may only be waiting for its turn.
+            let severity = if transfers.is_empty() { Severity::Normal } else { Severity::Warning };
+            (severity, WAITING, message.clone())
+        }
         _ if former == *phase => return None,
         (Phase::Pending, Phase::Copying) => {
             let source = match own.and_then(|transfer| transfer.backup.as_ref()) {

@@ -38,7 +38,7 @@ impl Repository {
         let lock = Lock::announce(self).await.ok();
         let mut opened = self.open_version(prefix).await;
         for _ in 1..ATTEMPTS {
-            if opened.is_err() {
+            if may_be_pruned(&opened) {
                 opened = self.open_version(prefix).await;
             }
         }
@@ -105,8 +105,15 @@ impl Repository {
         }
 
         let state = State { time: tree::file_time(time), ..State::default() };
-        Ok(Listing::new(entries, Some(state))?)
+        let mut listing = Listing::new(entries, Some(state))?;
+        listing.disk_bytes = listing.estimate_disk_bytes();
+        Ok(listing)
     }
+}
+
+/// Whether a read has failed in a way that a newer index may mend. An outage is not such a way.
+fn may_be_pruned<T>(read: &anyhow::Result<T>) -> bool {
+    read.as_ref().is_err_and(|error| !bucket::is_passing(error))
 }
 
 impl Restore {
@@ -118,13 +125,19 @@ impl Restore {
         }
     }
 
-    async fn load(&mut self, chunks: &[ChunkId]) -> anyhow::Result<Vec<Chunk>> {
+    /// About how much of a disk the version's files will take.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.listing.disk_bytes
+    }
+
+    /// Reads chunks of the listing. It may be called again after an error.
+    pub(crate) async fn load(&mut self, chunks: &[ChunkId]) -> anyhow::Result<Vec<Chunk>> {
         let ids = chunks.iter().map(|chunk| Ok(Id(self.listing.chunk(*chunk)?.0.0)));
         let ids = ids.collect::<anyhow::Result<Vec<_>>>()?;
 
         let mut loaded = self.repository.load_chunks(&self.index, &ids).await;
         for _ in 1..ATTEMPTS {
-            if loaded.is_err() {
+            if may_be_pruned(&loaded) {
                 self.index = self.repository.load_index().await?;
                 loaded = self.repository.load_chunks(&self.index, &ids).await;
             }

@@ -169,6 +169,41 @@ impl Directories for Session {
         .await
     }
 
+    async fn size(&self, name: &str) -> Result<u64> {
+        let data_dir = self.copies.config.data_dir.clone();
+        let name = name.to_owned();
+        run_blocking(move || local_path::size(&data_dir, &name).map_err(|error| at(&name, error)))
+            .await
+    }
+
+    async fn room(&self, wanted: u64) -> Result<u64> {
+        let copies = Arc::clone(&self.copies);
+        run_blocking(move || {
+            let data_dir = &copies.config.data_dir;
+            // The storage folder is made with the first volume.
+            let storage = data_dir.join(controller_runtime::local_path::ROOT);
+            let disk = Disk::of(if storage.exists() { &storage } else { data_dir })?;
+            let kept = (copies.config.keep_free)(&disk).bytes;
+
+            let lacking = wanted.saturating_add(kept).saturating_sub(disk.room_bytes());
+            let in_trash = local_path::reclaimable_bytes(data_dir, lacking);
+            Ok(disk.room_bytes().saturating_add(in_trash).saturating_sub(kept))
+        })
+        .await
+    }
+
+    async fn rename(&self, name: &str, to: &str) -> Result<()> {
+        let filling = self.copies.gate.fill(name, &self.superseded).await?;
+        let copies = Arc::clone(&self.copies);
+        let [name, to] = [name, to].map(str::to_owned);
+        run_blocking(move || {
+            let _filling = filling;
+            ensure_unused(&copies, &name)?;
+            local_path::rename(&copies.config.data_dir, &name, &to).map_err(|why| at(&name, why))
+        })
+        .await
+    }
+
     async fn source(&self, name: &str, pause_max: Duration) -> Result<Box<dyn Source>> {
         self.copies.gate.check_not_filling(name)?;
         let copies = Arc::clone(&self.copies);
@@ -196,14 +231,9 @@ impl Directories for Session {
         let destination = run_blocking(move || {
             let data_dir = &copies.config.data_dir;
             let name = &target.directory;
-            if local_path::exists(data_dir, name)?
-                && let Some(user) = users::of(&copies, name)?.first()
-            {
-                let why = format!("{name} is not overwritten while pod {} uses it", user.name());
-                return Err(Error::new(ErrorKind::InUse, why));
-            }
+            ensure_unused(&copies, name)?;
 
-            Ok(Destination {
+            Ok::<_, Error>(Destination {
                 path: local_path::make(data_dir, name, target.size).map_err(|why| at(name, why))?,
                 reserve: reserve(&copies)?,
                 index_file: index_file(data_dir, name)?,
@@ -214,6 +244,17 @@ impl Directories for Session {
         });
         Ok(Box::new(VolumeSink::open(destination.await?).await?))
     }
+}
+
+/// Fails if a pod uses the volume `name`. This call blocks.
+fn ensure_unused(copies: &VolumeCopies, name: &str) -> Result<()> {
+    if local_path::exists(&copies.config.data_dir, name)?
+        && let Some(user) = users::of(copies, name)?.first()
+    {
+        let why = format!("{name} is not overwritten while pod {} uses it", user.name());
+        return Err(Error::new(ErrorKind::InUse, why));
+    }
+    Ok(())
 }
 
 /// Converts an I/O error on the volume `name` to the error that the master gets.

@@ -33,13 +33,22 @@ impl Destination {
         Ok(sink.with_index(self.index_file.clone()).holding(Arc::clone(self)))
     }
 
-    /// Enlarges the volume if it is a full image. Returns whether it has more room now.
-    async fn enlarge_if_full(self: &Arc<Self>) -> Result<bool> {
-        let Some(size) = self.target.size else { return Ok(false) };
+    /// Enlarges the volume if `error` comes from a full image. Otherwise it returns the error.
+    async fn enlarge_after(self: &Arc<Self>, error: Error) -> Result<()> {
+        let (ErrorKind::NoSpace, Some(size)) = (error.kind, self.target.size) else {
+            return Err(error);
+        };
         let this = Arc::clone(self);
         run_blocking(move || {
             let name = &this.target.directory;
-            local_path::enlarge_if_full(&this.data_dir, name, size).map_err(|error| at(name, error))
+            let failed = |error| at(name, error);
+            if local_path::enlarge_if_full(&this.data_dir, name, size).map_err(failed)? {
+                return Ok(());
+            }
+
+            // No other disk would help a volume that is too small.
+            let is_too_small = local_path::is_full(&this.data_dir, name).map_err(failed)?;
+            Err(if is_too_small { Error { kind: ErrorKind::TooLarge, ..error } } else { error })
         })
         .await
     }
@@ -70,9 +79,7 @@ impl VolumeSink {
         loop {
             // Some nodes can grow an image only while nothing in it is open.
             self.directory = None;
-            if error.kind != ErrorKind::NoSpace || !self.destination.enlarge_if_full().await? {
-                return Err(error);
-            }
+            self.destination.enlarge_after(error).await?;
 
             let directory = self.directory.insert(self.destination.open().await?);
             match directory.begin(Arc::clone(&listing)).await {

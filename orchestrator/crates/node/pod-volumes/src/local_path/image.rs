@@ -166,15 +166,19 @@ impl Image {
     /// Grows the image by a step beyond its claim's `size`. Returns false if it is not full, or has
     /// had all steps.
     pub(super) fn enlarge_if_full(&self, size: u64) -> io::Result<bool> {
-        let is_full = |disk: Disk| disk.available_bytes < FULL_BYTES || disk.inodes_free == 0;
         let size = size.max(BYTES_MIN);
         let length = self.file.metadata()?.len();
         let step = size / ENLARGE_STEP_PART;
         let may_grow = length < size + ENLARGE_STEPS_MAX * step;
-        if !may_grow || !Disk::of(&self.mount()?).is_some_and(is_full) {
+        if !may_grow || !self.is_full()? {
             return Ok(false);
         }
         self.grow(length + step).map(|()| true)
+    }
+
+    pub(super) fn is_full(&self) -> io::Result<bool> {
+        let disk = Disk::of(&self.mount()?);
+        Ok(disk.is_some_and(|disk| disk.available_bytes < FULL_BYTES || disk.inodes_free == 0))
     }
 
     /// Grows the file system offline, for a node without `CAP_SYS_RESOURCE`. This fails while a pod

@@ -14,15 +14,16 @@ pub mod trash;
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use self::image::Image;
 pub(crate) use self::image::MOUNTS;
 pub use self::image::unmount_all;
 use self::trash::Trash;
-pub(crate) use self::trash::{make_room, undelete};
+pub(crate) use self::trash::{make_room, reclaimable_bytes, undelete};
 use controller_runtime::local_path::{Action, Order, ROOT, directory_name};
+use node_host::disk_usage::usage;
 
 /// The present place of a volume that was provisioned at `recorded`; `None` if it is not ours.
 pub fn locate(data_dir: &Path, volume: &str, recorded: &Path) -> Option<PathBuf> {
@@ -107,6 +108,26 @@ pub(crate) fn enlarge_if_full(data_dir: &Path, name: &str, size: u64) -> io::Res
     Image::new(data_dir, plain(name)?).enlarge_if_full(size)
 }
 
+/// Whether the image of a volume has no room left.
+pub(crate) fn is_full(data_dir: &Path, name: &str) -> io::Result<bool> {
+    Image::new(data_dir, plain(name)?).is_full()
+}
+
+/// The bytes that a volume takes on the node's disk.
+pub(crate) fn size(data_dir: &Path, name: &str) -> io::Result<u64> {
+    let path = place(data_dir, name)?;
+    let found = path.metadata()?;
+    Ok(if found.is_file() { found.blocks() * 512 } else { usage(&[path]).bytes.unsigned_abs() })
+}
+
+/// Gives a volume another name, unless it is missing or that name is taken.
+pub(crate) fn rename(data_dir: &Path, name: &str, to: &str) -> io::Result<()> {
+    if !exists(data_dir, name)? || exists(data_dir, to)? {
+        return Ok(());
+    }
+    move_out(data_dir, name, &place(data_dir, to)?)
+}
+
 /// Whether this node has the volume. One that is missing may be replaced by an older backup, so a
 /// failure of the disk is an error.
 pub(crate) fn exists(data_dir: &Path, name: &str) -> io::Result<bool> {
@@ -124,7 +145,7 @@ pub(crate) fn remove(data_dir: &Path, name: &str) -> io::Result<()> {
     Image::new(data_dir, name).unmount_and(|| ignore_missing(fs::remove_file(&path)))
 }
 
-/// Moves a volume out of `storage/`.
+/// Moves a volume away from its place in `storage/`.
 fn move_out(data_dir: &Path, name: &str, target: &Path) -> io::Result<()> {
     let path = place(data_dir, name)?;
     let rename = || fs::rename(&path, target);

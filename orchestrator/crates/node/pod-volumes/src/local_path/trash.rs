@@ -289,6 +289,18 @@ pub(crate) fn make_room(data_dir: &Path, mut bytes: u64, mut inodes: u64) -> boo
     true
 }
 
+/// The bytes that [`make_room`] could free. The count stops once it has reached `wanted`.
+pub(crate) fn reclaimable_bytes(data_dir: &Path, wanted: u64) -> u64 {
+    let mut bytes = 0;
+    for entry in Trash(data_dir).entries().into_iter().filter(|entry| entry.has_files) {
+        if bytes >= wanted {
+            break;
+        }
+        bytes += usage(&[entry.folder]).bytes.unsigned_abs();
+    }
+    bytes
+}
+
 /// The time for [`Trash::put`], in seconds since 1970.
 pub fn now() -> i64 {
     Timestamp::now().as_second()

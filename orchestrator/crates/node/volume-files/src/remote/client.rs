@@ -48,6 +48,32 @@ impl Connection {
         }
     }
 
+    /// See [`Directories::size`](super::Directories::size).
+    #[tasks::boxed]
+    pub async fn size(self, directory: &str) -> Result<u64> {
+        self.ask_bytes(Request::Size { directory: directory.into() }).await
+    }
+
+    /// See [`Directories::room`](super::Directories::room).
+    #[tasks::boxed]
+    pub async fn room(self, wanted: u64) -> Result<u64> {
+        self.ask_bytes(Request::Room { wanted }).await
+    }
+
+    async fn ask_bytes(mut self, request: Request) -> Result<u64> {
+        match self.call(request, &[], &|_| {}).await? {
+            (Response::Bytes(bytes), _) => Ok(bytes),
+            _ => Err(self.unexpected()),
+        }
+    }
+
+    /// See [`Directories::rename`](super::Directories::rename).
+    #[tasks::boxed]
+    pub async fn rename(mut self, directory: &str, to: &str) -> Result<()> {
+        let request = Request::Rename { directory: directory.into(), to: to.into() };
+        self.run(request, &[]).await.map(drop)
+    }
+
     /// Opens a directory as a source.
     #[tasks::boxed]
     pub async fn source(mut self, directory: &str, pause_max: Duration) -> Result<Box<dyn Source>> {

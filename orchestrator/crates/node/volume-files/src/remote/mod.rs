@@ -68,6 +68,17 @@ enum Request {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         undelete: Option<String>,
     },
+    /// This request and the next two are unknown to a node of version 0.3.0.
+    Size {
+        directory: String,
+    },
+    Room {
+        wanted: u64,
+    },
+    Rename {
+        directory: String,
+        to: String,
+    },
     OpenSource {
         directory: String,
         pause_max: Duration,
@@ -97,6 +108,7 @@ enum Response {
     /// With the chunks of a `Read`, or the ids that a `Begin` lacks.
     Done,
     Status(DirectoryStatus),
+    Bytes(u64),
     /// With entries.
     Listing(ListingHead),
     Copied(Summary),

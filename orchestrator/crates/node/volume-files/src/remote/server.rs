@@ -10,7 +10,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
 use super::{Channel, DirectoryStatus, ListingHead, Request, Response, Stream, Target};
-use crate::{Error, OnProgress, Result, Sink, Source, codec, copy};
+use crate::{Error, ErrorKind, OnProgress, Result, Sink, Source, codec, copy};
 
 /// A master sends no `Ping` while it waits for one write to its bucket.
 const SILENCE_MAX: Duration = Duration::from_secs(600);
@@ -27,11 +27,30 @@ pub trait Directories: Send + Sync {
         Ok(())
     }
 
+    /// The bytes that it takes on the disk. Fails with [`ErrorKind::NotFound`] if it is missing.
+    async fn size(&self, _directory: &str) -> Result<u64> {
+        Err(unsupported())
+    }
+
+    /// The bytes that copies may still write to the disk. The count may stop at `wanted`.
+    async fn room(&self, _wanted: u64) -> Result<u64> {
+        Err(unsupported())
+    }
+
+    /// Ends its sink and gives it the name `to`, unless it is missing or `to` exists.
+    async fn rename(&self, _directory: &str, _to: &str) -> Result<()> {
+        Err(unsupported())
+    }
+
     /// Opens it as a source.
     async fn source(&self, directory: &str, pause_max: Duration) -> Result<Box<dyn Source>>;
 
     /// Makes it if it is missing, and opens it as a sink.
     async fn sink(&self, target: &Target) -> Result<Box<dyn Sink>>;
+}
+
+fn unsupported() -> Error {
+    Error::new(ErrorKind::Unsupported, "these directories can only be read and written")
 }
 
 enum Session {
@@ -101,6 +120,15 @@ async fn answer(
                 directories.undelete(&directory, &claim_uid).await?;
             }
             answer.0 = Response::Status(directories.status(&directory).await?);
+        }
+        (Request::Size { directory }, Session::New) => {
+            answer.0 = Response::Bytes(directories.size(&directory).await?);
+        }
+        (Request::Room { wanted }, Session::New) => {
+            answer.0 = Response::Bytes(directories.room(wanted).await?);
+        }
+        (Request::Rename { directory, to }, Session::New) => {
+            directories.rename(&directory, &to).await?;
         }
         (Request::OpenSource { directory, pause_max }, Session::New) => {
             *session = Session::Source(directories.source(&directory, pause_max).await?);

@@ -8,6 +8,9 @@
 //!    └── a failed attempt; or else Failed, Cancelled. Never from Switching.
 //! ```
 //!
+//! A move gives up after a few failed attempts, since its files are safe where they are. A restore
+//! waits for as long as the cause may pass: a bucket or a node that is away, or a lack of [`room`].
+//!
 //! Three rules keep every write of a pod:
 //!
 //! - **No pod starts after the hold.** A kubelet reads the volume before it starts a container, and
@@ -15,16 +18,20 @@
 //!   evicted, and the last round begins when the node confirms that they have stopped.
 //! - **Each attempt has directories of its own.** A copy that was interrupted, or that a deposed
 //!   leader goes on with, may write at any later time. Its directory is never named by a volume.
+//!   The next attempt keeps the files by renaming that directory, which ends the earlier copy.
 //! - **One write decides.** Until the status is `Switching`, no volume of the group has changed.
 //!   From then on all of them follow, whoever leads and whatever the user asks.
 
+pub(crate) mod room;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::kinds::storage::generation;
-use api::volume_requests::{Action, Directory, OldCopy, Phase, Request, Status, Transfer, Volume};
+use api::volume_requests::{
+    Action, Damage, Directory, OldCopy, Phase, Request, Status, Transfer, Volume,
+};
 
 /// A user's request fails with this many failed attempts.
 const FAILURES_MAX: u32 = 6;
@@ -120,8 +127,19 @@ pub(crate) enum Outcome {
     FilesPresent,
     /// The volume got this directory after the moment that the cluster was restored to.
     NewerFiles(Directory),
-    /// Another attempt may succeed.
+    /// No node can take these `transfers` yet. They have no paths. The `full` nodes lack room.
+    Unplaced {
+        why: String,
+        transfers: Vec<Transfer>,
+        full: Vec<String>,
+    },
+    /// The cause will pass, as an outage or a restart does.
     Interrupted(String),
+    /// The node's disk has filled during the copy.
+    DiskFull(String),
+    /// The cause is unknown, so another attempt may succeed.
+    Errored(String),
+    Damaged(Damage),
     Failed(String),
 }
 
@@ -166,19 +184,43 @@ pub(crate) fn conclude(facts: &Facts, task: &Task, outcome: Outcome) -> Volume {
             }
             return volume;
         }
-        (Task::RemovePods(_), Outcome::Done) => next(Phase::Succeeded),
+        (Task::RemovePods(_), Outcome::Done) => {
+            let message = status.damage.as_ref().map(Damage::warning).unwrap_or_default();
+            Status { message, ..next(Phase::Succeeded) }
+        }
         (Task::RemovePods(_), _) | (Task::Evict(_), Outcome::Done) => return volume,
         (_, Outcome::FilesPresent) => {
             return end(&volume, Phase::Succeeded, "its node has its files".to_owned());
         }
         (_, Outcome::NewerFiles(Directory { node, path })) => {
-            let transfers = vec![Transfer { volume: volume.name.clone(), path, backup: None }];
-            Status { node, transfers, ..next(Phase::Switching) }
+            let transfer = Transfer { volume: volume.name.clone(), path, ..Transfer::default() };
+            Status { node, transfers: vec![transfer], ..next(Phase::Switching) }
         }
-        (_, Outcome::Interrupted(why)) => return retry(&volume, why),
-        (_, Outcome::Failed(why)) => return end(&volume, Phase::Failed, why),
+        (_, Outcome::Interrupted(why)) => return interrupt(&volume, why),
+        (_, Outcome::Errored(why)) => return retry(&volume, why),
+        (_, Outcome::DiskFull(why)) => {
+            volume = interrupt(&volume, why);
+            give_up_node(status_of(&volume))
+        }
+        // Nobody is there to ask for an older backup.
+        (_, Outcome::Damaged(damage)) if action(&volume) == Some(Action::RecoverIfLost) => {
+            volume = end(&volume, Phase::Pending, damage.warning());
+            Status { damage: Some(damage), ..status_of(&volume) }
+        }
+        (_, Outcome::Damaged(Damage { cause: why, .. }) | Outcome::Failed(why)) => {
+            return end(&volume, Phase::Failed, why);
+        }
+        (_, Outcome::Unplaced { why, transfers, full }) => {
+            let status = if full.contains(&status.node) { give_up_node(status) } else { status };
+            // The last attempt's transfers name the directories that the next may resume.
+            let is_resumable = !status.full_nodes.contains(&status.node) && !status.node.is_empty();
+            let transfers = if is_resumable { status.transfers.clone() } else { transfers };
+            Status { message: why, transfers, ..status }
+        }
         (_, Outcome::Prepared { node, transfers }) => {
-            Status { node, transfers, ..next(Phase::Copying) }
+            let mut status = Status { node, transfers, ..next(Phase::Copying) };
+            status.full_nodes.retain(|full| *full != status.node);
+            status
         }
         (Task::Prepare | Task::CopyLast, Outcome::Waiting(message)) => Status { message, ..status },
         (_, Outcome::Waiting(message)) => Status { message, ..next(Phase::Blocked) },
@@ -217,7 +259,49 @@ pub(crate) fn obstacle(facts: &Facts) -> Option<Volume> {
     } else {
         return None;
     };
-    Some(retry(volume, why))
+    Some(interrupt(volume, why))
+}
+
+/// The directories of interrupted attempts whose files the request may still take over, each with
+/// the name of its volume. Of two for one volume the newer is first. They stay out of the trash.
+pub(crate) fn resumable(volume: &Volume) -> Vec<(&str, Directory)> {
+    let Some(status) = volume.answer() else { return Vec::new() };
+    if status.phase.is_final() || status.full_nodes.contains(&status.node) {
+        return Vec::new();
+    }
+
+    let mut found = Vec::new();
+    for transfer in &status.transfers {
+        // An attempt may have ended before it could rename the directory that it was to resume.
+        let paths = std::iter::once(&transfer.path).chain(&transfer.resumes);
+        for path in paths.filter(|path| !path.is_empty()) {
+            let directory = Directory { node: status.node.clone(), path: path.clone() };
+            found.push((transfer.volume.as_str(), directory));
+        }
+    }
+    found
+}
+
+/// The backups and sizes that the request has found before, if they still hold. So a restore that
+/// waits asks its bucket nothing, and does not take a backup that was made meanwhile.
+pub(crate) fn known_transfers(facts: &Facts) -> Option<Vec<Transfer>> {
+    let status = facts.volume.answer()?;
+    let listed = status.transfers.iter().map(|transfer| &transfer.volume);
+    let is_same_group = listed.eq(facts.group.iter().map(|member| &member.name));
+
+    let mut backups = status.transfers.iter().filter_map(|transfer| transfer.backup.as_ref());
+    let is_damaged = status.damage.as_ref().is_some_and(|damage| {
+        // Both times have one format, which sorts as text.
+        backups.any(|backup| backup.time >= damage.time)
+    });
+
+    let is_move = action(&facts.volume) == Some(Action::Move);
+    if is_move || !is_same_group || is_damaged || status.failures > 0 {
+        return None;
+    }
+    let without_paths =
+        |it: &Transfer| Transfer { path: String::new(), resumes: None, ..it.clone() };
+    Some(status.transfers.iter().map(without_paths).collect())
 }
 
 /// The name of the volume whose request has set a hold.
@@ -266,8 +350,16 @@ fn begin(facts: &Facts, request: &Request) -> Step {
         return write(volume, end(volume, Phase::Failed, why));
     }
 
-    let Some(why) = &facts.queued else { return Step::Run(Task::Prepare) };
     let status = status_of(volume);
+    if request.action == Action::Restore && !node.is_empty() && !is_ready(facts, node) {
+        let message = if_gone(node, "is not ready");
+        if status.message == message {
+            return Step::Wait;
+        }
+        return write(volume, end(volume, Phase::Pending, message));
+    }
+
+    let Some(why) = &facts.queued else { return Step::Run(Task::Prepare) };
     // The cause of a failed attempt is worth more to a reader.
     if !status.message.is_empty() {
         return Step::Wait;
@@ -293,11 +385,9 @@ fn refusal(facts: &Facts, request: &Request) -> Option<String> {
         (Action::Move | Action::Recover, _) if node.is_empty() => {
             "the volume has no files yet".to_owned()
         }
-        (Action::Move | Action::Restore, _) if !node.is_empty() && !is_ready(facts, node) => {
-            format!(
-                "node {node} is not ready; if it is gone for good, use `{}`",
-                advice::for_client!("volume recover CLAIM -n {}", "NAMESPACE")
-            )
+        (Action::Move, _) if !is_ready(facts, node) => if_gone(node, "is not ready"),
+        (Action::Restore, _) if !node.is_empty() && !facts.nodes.contains_key(node) => {
+            if_gone(node, "is deleted")
         }
         (Action::Restore, _) if !node.is_empty() && request.to.is_some() => {
             "a volume is restored on its own node".to_owned()
@@ -311,6 +401,15 @@ fn refusal(facts: &Facts, request: &Request) -> Option<String> {
         ),
         _ => return None,
     })
+}
+
+/// Says that a node with volumes is in this `state`, and how to get them back without it.
+pub(crate) fn if_gone(node: &str, state: &str) -> String {
+    format!(
+        "node {node} {state}; if it is gone for good, `{}` on a master brings its volumes back \
+         from their backups",
+        advice::for_client!("node remove {}", node)
+    )
 }
 
 /// The step for an attempt that has no obstacle, and is not `Switching` yet.
@@ -348,7 +447,11 @@ fn proceed(facts: &Facts, status: &Status) -> Step {
 /// Points each volume of the group to its new directory, then removes the pods on other nodes.
 fn switch(facts: &Facts, status: &Status) -> Step {
     for member in &facts.group {
-        if let Some(after) = switched(member, status) {
+        if let Some(mut after) = switched(member, status) {
+            // If the lost machine returns, its files may be newer than the backup.
+            if action(&facts.volume) == Some(Action::RecoverIfLost) {
+                after.old_copies.clone_from(&member.old_copies);
+            }
             return write(member, after);
         }
     }
@@ -360,7 +463,11 @@ fn switch(facts: &Facts, status: &Status) -> Step {
 /// The next step towards the trash for the volume's old copies.
 fn retire(facts: &Facts) -> Option<Step> {
     let volume = &facts.volume;
+    let resumable = resumable(volume);
     for (index, copy) in volume.old_copies.iter().enumerate() {
+        if resumable.iter().any(|(_, directory)| *directory == copy.directory) {
+            continue;
+        }
         let Some(node) = facts.nodes.get(&copy.directory.node) else { continue };
         let is_present = volume.directory.as_ref() == Some(&copy.directory);
         if node.uid != copy.node_uid && !is_present {
@@ -392,6 +499,22 @@ fn rest(facts: &Facts) -> Step {
         }
         _ => Step::Idle,
     }
+}
+
+/// Gives up the attempt for a cause that will pass. Only a move counts that as a failure.
+fn interrupt(volume: &Volume, why: String) -> Volume {
+    if action(volume) == Some(Action::Move) {
+        return retry(volume, why);
+    }
+    end(volume, Phase::Pending, why)
+}
+
+/// Marks the last attempt's node as full, so that its directories there go to the trash.
+fn give_up_node(mut status: Status) -> Status {
+    if !status.full_nodes.contains(&status.node) {
+        status.full_nodes.push(status.node.clone());
+    }
+    status
 }
 
 /// Gives up the attempt, and the request if that was its last.

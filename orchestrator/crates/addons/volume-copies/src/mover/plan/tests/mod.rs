@@ -2,7 +2,7 @@
 
 mod model;
 
-use self::model::{BACKED_UP, Bug, VOLUMES, World};
+use self::model::{BACKED_UP, Bug, PARTS, VOLUMES, World};
 use super::*;
 
 /// A world whose pod runs on node `a`.
@@ -53,7 +53,121 @@ fn a_request_succeeds_after_a_crash_at_any_step() {
             let mounts = Vec::from_iter(world.containers.values().flatten());
             assert_eq!(mounts.len(), VOLUMES.len(), "{action:?}: the pod runs again");
             assert_eq!(world.disks[&mounts[0].1] >= BACKED_UP, action != Action::Move);
+            assert!(world.reads <= PARTS * VOLUMES.len() as u64, "{action:?} begins anew");
         }
+    }
+}
+
+/// Lets the leader and all others act for a while.
+fn run(world: &mut World) {
+    for _ in 0..300 {
+        world.lead(VOLUMES[0], 0);
+        world.advance().expect("no write is lost");
+    }
+}
+
+/// A world whose node `a` is lost, with a request to recover its volumes.
+fn recovering() -> World {
+    let mut world = running(0, None);
+    world.set_ready("a", false);
+    world.request(Some(Action::Recover));
+    world
+}
+
+fn join(world: &mut World, name: &str) {
+    let node = Node { uid: name.into(), is_ready: true, ..Node::default() };
+    world.change(|objects| _ = objects.nodes.insert(name.into(), node));
+}
+
+#[test]
+fn a_recovery_outlasts_any_number_of_outages_and_reads_each_part_once() {
+    let mut world = recovering();
+    world.limits.has_outages = true;
+    run(&mut world);
+    world.settle().expect("nothing is left over");
+    assert_eq!((phase(&world), node(&world)), (Some(Phase::Succeeded), "b"));
+    assert_eq!(world.reads, PARTS * VOLUMES.len() as u64);
+    assert!(world.reads > FAILURES_MAX.into());
+}
+
+#[test]
+fn a_restore_waits_for_its_node_and_goes_on_with_its_files() {
+    let mut world = running(0, None);
+    world.limits.has_outages = true;
+    world.request(Some(Action::Restore));
+    while world.reads < PARTS - 1 {
+        world.lead(VOLUMES[0], 0);
+    }
+    world.set_ready("a", false);
+    run(&mut world);
+    assert_eq!(phase(&world), Some(Phase::Pending));
+
+    world.set_ready("a", true);
+    world.settle().expect("goes on");
+    assert_eq!((phase(&world), world.reads), (Some(Phase::Succeeded), PARTS));
+}
+
+#[test]
+fn a_recovery_waits_for_a_node_with_room_for_all_of_its_volumes() {
+    let mut world = recovering();
+    world.limits.capacity.insert("b".into(), 1);
+    run(&mut world);
+    let status = world.now.volumes[VOLUMES[0]].status.clone().expect("is answered");
+    assert_eq!((status.phase, world.used("b")), (Phase::Pending, 0));
+    assert!(status.message.contains("node b has only"), "{}", status.message);
+
+    join(&mut world, "c");
+    world.settle().expect("goes on");
+    assert_eq!((phase(&world), node(&world)), (Some(Phase::Succeeded), "c"));
+}
+
+#[test]
+fn a_disk_that_fills_anyway_is_cleaned_and_another_is_preferred() {
+    let mut world = recovering();
+    world.limits.filling.insert("b".into());
+    run(&mut world);
+    assert!(phase(&world).is_some_and(|phase| !phase.is_final()));
+
+    join(&mut world, "c");
+    world.settle().expect("nothing is left over");
+    assert_eq!((phase(&world), node(&world), world.used("b")), (Some(Phase::Succeeded), "c", 0));
+}
+
+#[test]
+fn a_removed_node_keeps_its_files() {
+    let mut world = running(0, None);
+    world.set_ready("a", false);
+    world.request(Some(Action::RecoverIfLost));
+    run(&mut world);
+    assert_eq!((phase(&world), node(&world)), (Some(Phase::Succeeded), "b"));
+
+    join(&mut world, "a");
+    world.containers.clear();
+    run(&mut world);
+    assert_eq!(world.used("a"), VOLUMES.len() as u64);
+}
+
+#[test]
+fn damage_is_final_unless_nobody_can_ask_for_an_older_backup() {
+    let damage = Damage { cause: "a pack".into(), ..Damage::default() };
+    for (action, expected) in [
+        (Action::Restore, Phase::Failed),
+        (Action::Recover, Phase::Failed),
+        (Action::RecoverIfLost, Phase::Pending),
+    ] {
+        let mut world = running(0, None);
+        world.set_ready("a", action == Action::Restore);
+        world.request(Some(action));
+        while phase(&world) != Some(Phase::Copying) {
+            world.lead(VOLUMES[0], 0);
+        }
+
+        let mut facts = world.facts(VOLUMES[0]);
+        assert!(known_transfers(&facts).is_some());
+        facts.volume = conclude(&facts, &Task::Copy, Outcome::Damaged(damage.clone()));
+        let status = facts.volume.answer().expect("is answered");
+        assert_eq!((status.phase, status.message.ends_with("a pack")), (expected, true));
+        assert_eq!(known_transfers(&facts).is_none(), expected == Phase::Pending);
     }
 }
 
@@ -122,8 +236,8 @@ fn moves(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
 
 #[test]
 fn no_write_is_lost_under_random_faults() {
-    let run = |seed| moves(seed, None).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-    assert!((0..40).map(run).sum::<usize>() > 40);
+    let count = |seed| moves(seed, None).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    assert!((0..40).map(count).sum::<usize>() > 40);
 }
 
 #[test]

@@ -10,11 +10,14 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use api::volume_requests::Backup;
 
+use crate::mover::plan::room::{self, Offer};
 use crate::mover::plan::*;
 
 pub(super) const VOLUMES: [&str; 2] = ["data", "log"];
 /// The content of every backup.
 pub(super) const BACKED_UP: u64 = 1_000_000;
+/// The reads of the bucket that one backup takes.
+pub(super) const PARTS: u64 = 5;
 const GARBAGE: u64 = u64::MAX;
 
 /// The objects at one revision.
@@ -31,6 +34,17 @@ pub(super) enum Bug {
     KubeletIgnoresHold,
     NodeDoesNotConfirm,
     SuccessorReusesDirectories,
+}
+
+/// What stands in the way of a copy.
+#[derive(Default)]
+pub(super) struct Limits {
+    /// The bucket fails after each read.
+    pub(super) has_outages: bool,
+    /// The directories that fit on a node's disk, if they are few.
+    pub(super) capacity: BTreeMap<String, u64>,
+    /// The nodes whose disks fill after one directory, whatever room they report.
+    pub(super) filling: BTreeSet<String>,
 }
 
 enum Leader {
@@ -58,6 +72,9 @@ pub(super) struct World {
     /// Directories into which a deposed leader still copies.
     pub(super) deposed: Vec<Directory>,
     pub(super) budget_allows: bool,
+    pub(super) limits: Limits,
+    /// The reads of the bucket so far.
+    pub(super) reads: u64,
 }
 
 impl World {
@@ -89,6 +106,8 @@ impl World {
             attempts: BTreeSet::new(),
             deposed: Vec::new(),
             budget_allows: true,
+            limits: Limits::default(),
+            reads: 0,
         }
     }
 
@@ -318,12 +337,11 @@ impl World {
             Task::CopyLast if is_used => return Outcome::Waiting("in use".into()),
             Task::Copy | Task::CopyLast => {
                 for (transfer, target) in targets(&facts.volume) {
-                    let member = facts.group.iter().find(|member| member.name == transfer.volume);
-                    let present = member.and_then(|it| self.disks.get(it.directory.as_ref()?));
-                    let content = transfer.backup.map(|_| BACKED_UP).or_else(|| present.copied());
-                    self.disks.insert(target, content.expect("the source exists"));
+                    if let Err(outcome) = self.fill(facts, &transfer, target) {
+                        return outcome;
+                    }
                 }
-                if *task == Task::Copy && action(&facts.volume) != Some(Action::Recover) {
+                if *task == Task::Copy && !facts.volume.is_recovering() {
                     return budget;
                 }
             }
@@ -337,17 +355,97 @@ impl World {
         Outcome::Done
     }
 
+    /// Fills one new directory. An unfinished restore holds `BACKED_UP` less the parts that it lacks.
+    fn fill(
+        &mut self,
+        facts: &Facts,
+        transfer: &Transfer,
+        target: Directory,
+    ) -> Result<(), Outcome> {
+        if let Some(path) = transfer.resumes.clone()
+            && !self.disks.contains_key(&target)
+            && let Some(content) = self.disks.remove(&Directory { path, ..target.clone() })
+        {
+            self.disks.insert(target.clone(), content);
+        }
+
+        let used = self.used(&target.node) + u64::from(!self.disks.contains_key(&target));
+        let capacity = self.limits.capacity.get(&target.node);
+        assert!(capacity.is_none_or(|capacity| used <= *capacity), "{target:?} does not fit");
+        if self.limits.filling.contains(&target.node) && used > 1 {
+            return Err(Outcome::DiskFull("the disk is full".into()));
+        }
+
+        if transfer.backup.is_none() {
+            let member = facts.group.iter().find(|member| member.name == transfer.volume);
+            let present = member.and_then(|it| self.disks.get(it.directory.as_ref()?));
+            self.disks.insert(target, *present.expect("the source exists"));
+            return Ok(());
+        }
+
+        let content = self.disks.entry(target).or_insert(GARBAGE);
+        if *content > BACKED_UP {
+            *content = BACKED_UP - PARTS;
+        }
+        while *content < BACKED_UP {
+            *content += 1;
+            self.reads += 1;
+            if self.limits.has_outages {
+                return Err(Outcome::Interrupted("the bucket is away".into()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The number of directories on a node.
+    pub(super) fn used(&self, node: &str) -> u64 {
+        self.disks.keys().filter(|directory| directory.node == node).count() as u64
+    }
+
+    /// Chooses the node as the mover does. Each directory takes one byte.
     fn prepare(&mut self, facts: &Facts) -> Outcome {
-        let (action, generation) = (action(&facts.volume), next_generation(facts));
-        self.attempts.insert(generation);
+        let action = action(&facts.volume);
+        let home = facts.volume.node();
+        let last = facts.volume.answer().cloned().unwrap_or_default();
+        let mut begun = resumable(&facts.volume);
+        begun.retain(|(_, directory)| self.disks.contains_key(directory));
+        begun.dedup_by_key(|(volume, _)| *volume);
+
         let stays = action == Some(Action::Restore);
-        let node = if (facts.volume.node() == "a") == stays { "a" } else { "b" };
-        let transfers = facts.group.iter().map(|member| Transfer {
+        let nodes = facts.nodes.iter().filter(|(name, it)| it.is_ready && (*name == home) == stays);
+        let offer = |node: &String| Offer {
+            node: node.clone(),
+            free: self.limits.capacity.get(node).map(|capacity| capacity - self.used(node)),
+            incoming: 0,
+            held: if *node == last.node { begun.len() as u64 } else { 0 },
+        };
+        let offers: Vec<_> = nodes.map(|(name, _)| offer(name)).collect();
+
+        let transfer = |member: &Volume| Transfer {
             volume: member.name.clone(),
-            path: format!("/storage/{}_n_c_{generation}", member.name),
             backup: (action != Some(Action::Move)).then(Backup::default),
-        });
-        Outcome::Prepared { node: node.into(), transfers: transfers.collect() }
+            ..Transfer::default()
+        };
+        let mut transfers: Vec<_> = facts.group.iter().map(transfer).collect();
+        let needed = transfers.len() as u64;
+        let Some(node) = room::rank(&offers, needed, home, &last).concat().into_iter().next()
+        else {
+            let why = room::shortage(&offers, needed).unwrap_or_default();
+            if action == Some(Action::Move) {
+                return Outcome::Failed(why);
+            }
+            let full = offers.into_iter().map(|offer| offer.node).collect();
+            return Outcome::Unplaced { why, transfers, full };
+        };
+
+        let generation = next_generation(facts);
+        self.attempts.insert(generation);
+        for transfer in &mut transfers {
+            transfer.path = format!("/storage/{}_n_c_{generation}", transfer.volume);
+            let own = begun.iter().find(|(name, it)| *name == transfer.volume && it.node == node);
+            transfer.resumes = own.map(|(_, directory)| directory.path.clone());
+        }
+        Outcome::Prepared { node, transfers }
     }
 
     /// Runs without faults to the end, and checks what is left.
