@@ -40,10 +40,9 @@ pub(crate) async fn give_up_machines(
         lost.insert(node.name().to_owned());
     }
 
-    // Among several, the name of the master that saved the snapshot may be another new machine's.
-    let saved_name = node_name::recorded(new);
-    let inherited = if lost.len() == 1 { saved_name } else { None };
-    let name = node_name::choose(named.or(inherited.as_deref()), &host::name()?)?;
+    // Among several, the name of any lost machine may be another new machine's.
+    let inherited = if lost.len() == 1 { lost.first().map(String::as_str) } else { None };
+    let name = node_name::choose(named.or(inherited), &host::name()?)?;
     let former_master = if lost.len() > 1 { servers.first() } else { None };
     take_over(new, &name, former_master)?;
 
@@ -84,7 +83,11 @@ async fn ensure_no_master_serves(new: &Path, servers: &[String]) -> anyhow::Resu
 
 /// Replaces the identity of the master that saved the snapshot by this machine's. It keeps the pod
 /// range, which tells whose manifests the restored folder has.
-fn take_over(new: &Path, name: &str, former_master: Option<&String>) -> anyhow::Result<()> {
+pub(crate) fn take_over(
+    new: &Path,
+    name: &str,
+    former_master: Option<&String>,
+) -> anyhow::Result<()> {
     node_name::record(new, name)?;
     if new.join(MACHINE_FOLDER).exists() {
         fs::remove_dir_all(new.join(MACHINE_FOLDER))?;

@@ -100,7 +100,7 @@ impl Source {
 
         // A local file may be a copy, or the twin of one in S3, so its volumes are where backups go.
         let is_local = matches!(location, Location::Folder(_));
-        let place = places.place_in(location, data_dir)?;
+        let place = patient(places.place_in(location, data_dir)?);
         let configured =
             if is_local && flags.has_place() { places.place(data_dir).ok() } else { None };
         let volumes = configured.unwrap_or_else(|| place.clone());
@@ -185,6 +185,15 @@ impl Source {
     }
 }
 
+/// Makes the reads of `place` wait out the outages of its bucket, and say so.
+fn patient(mut place: Place) -> Place {
+    place.location = place.location.patient(|line| {
+        // A closed terminal is no reason to give up a restore.
+        let _ = super::print(&format!("Waiting: {line}."));
+    });
+    place
+}
+
 /// The folder and the name of a snapshot that is given by its path, or as `snapshot ls` shows it.
 fn locate_file(
     given: &Path,
@@ -255,6 +264,7 @@ impl Snapshot {
 impl Folder {
     /// Lists the snapshots in `place`. They will be downloaded to the file system of `disk`.
     pub(crate) async fn read(place: Place, disk: &Path) -> anyhow::Result<Self> {
+        let place = patient(place);
         Ok(Self { snapshots: snapshots(&place.location).await?, place, disk: disk.to_owned() })
     }
 

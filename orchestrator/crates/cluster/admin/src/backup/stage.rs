@@ -410,18 +410,31 @@ fn spare_user_folders(new: &Path, dir: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 /// Leaves a master of the same cluster its own name and pod range, whichever master saved the
-/// snapshot. Says what becomes of the other machines.
+/// snapshot. No machine takes the place of a master that was removed. Says what becomes of the other machines.
 async fn machines(store: &Store, new: &Path, dir: &Path) -> anyhow::Result<Vec<String>> {
     let all = join::bindings(store).await?;
     let masters = join::masters(store).await?;
 
+    let mut notes = Vec::new();
     let name = fs::read_to_string(dir.join(NODE_NAME)).unwrap_or_default();
+    let saved_name = node_name::recorded(new);
     if has_same_ca(dir, new) && masters.iter().any(|master| master == name.trim()) {
         for path in
             contents::IDENTITY.map(|name| new.join(name)).iter().filter(|path| path.exists())
         {
             if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
         }
+    } else if let Some(removed) = saved_name
+        && !masters.is_empty()
+        && !masters.contains(&removed)
+    {
+        let own = node_name::resolve(None, dir, &host::name()?)?;
+        lost::take_over(new, &own, None)?;
+        notes.push(format!(
+            "This machine is {own}: {removed}, which saved the snapshot, is no master any more. \
+             Retire the masters that are lost with `{}`.",
+            advice::command!("node remove NAME")
+        ));
     } else if let Ok(Some(here)) = Membership::read(dir)
         && new.join(PKI).exists()
         && Membership::read(new)?.is_none()
@@ -431,7 +444,6 @@ async fn machines(store: &Store, new: &Path, dir: &Path) -> anyhow::Result<Vec<S
             .write(new)?;
     }
 
-    let mut notes = Vec::new();
     if masters.len() > 1 {
         notes.push(other_masters_note());
     }
