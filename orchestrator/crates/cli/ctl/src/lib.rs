@@ -56,6 +56,7 @@ use futures_util::future::LocalBoxFuture;
 pub use self::certificate::Approval;
 pub use self::complete::complete;
 pub use self::get::moment::Moment;
+pub use self::volume::recover::LostVolumes;
 
 /// The sub-commands.
 #[derive(Debug, clap::Subcommand)]

@@ -43,10 +43,10 @@ impl Duplicate {
         Self(format!(
             "this disk is an older copy of {name}'s, as after a clone or a rollback: a newer one \
              has served its volumes, last at {address}. Use that disk. If it is lost, its backups \
-             may be newer than these files: see `{}` and `{}`. To serve these files instead, run \
-             `{}` here",
+             may be newer than these files: see `{}`; `{}` on a master restores them. To serve \
+             these files instead, run `{}` here",
             advice::command!("volume ls -A"),
-            advice::command!("volume recover --node {}", name),
+            advice::command!("node remove {}", name),
             advice::command!("node accept-disk")
         ))
     }

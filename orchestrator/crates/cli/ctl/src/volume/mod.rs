@@ -3,7 +3,7 @@
 //! A command writes a request onto the PersistentVolume, and follows the answer of the masters there.
 
 mod list;
-mod recover;
+pub(crate) mod recover;
 pub(crate) mod request;
 mod restore;
 

@@ -1,14 +1,17 @@
-//! `volume recover`: shows what is lost with a machine, and asks before it gives that up.
+//! The volumes of a lost machine, for `node remove` and `volume recover`. Both show what is lost
+//! before they give that up.
+
+use std::io::IsTerminal as _;
 
 use anyhow::{Context as _, Result, ensure};
 use api::Object;
-use api::volume_requests::{Action, BACKUP_ENABLED, LAST_BACKUP, Request};
+use api::volume_requests::{Action, BACKUP_ENABLED, LAST_BACKUP, Request, Volume};
 use jiff::Timestamp;
 use user_client::Client;
 
 use super::Common;
 use super::list::is_ready;
-use super::request::{Claimed, claims_of, find, resource};
+use super::request::{Claimed, claims_of, find, new_id, resource};
 use crate::exec::choose;
 use crate::get::moment::Moment;
 use crate::get::reader::Reader;
@@ -50,29 +53,15 @@ impl Args {
         let found = find(client, &api::kinds::NODE, &node).await?;
         ensure!(
             !found.is_some_and(|node| is_ready(&node)),
-            "node {node} is ready, so nothing was changed; use `{}`, or `{}` if a directory is \
-             lost",
-            advice::command!("volume move CLAIM"),
-            advice::command!("volume restore CLAIM")
+            "node {node} is ready, so nothing was changed; use `{}`, or `rewind` if a directory \
+             is lost",
+            advice::command!("volume move CLAIM")
         );
         let at = super::restore::instant(self.at)?;
 
-        let mut saved = Vec::new();
-        let mut unsaved = Vec::new();
-        for one in &lost {
-            if at.is_some() || last_backup(one).is_some() || is_excluded(client, one).await? {
-                saved.push(one);
-            } else {
-                unsaved.push(one);
-            }
-        }
-        let heads = ["CLAIM", "LAST BACKUP", "LOST"].map(str::to_owned);
-        let rows = [heads].into_iter().chain(lost.iter().map(|one| row(one, at)));
-        print::out(&base::table::render(rows))?;
-        let left = Vec::from_iter(unsaved.iter().map(|one| one.claim.to_string())).join(", ");
-        let left = format!(
-            "{left}; a claim starts empty once it has the annotation {BACKUP_ENABLED}=false"
-        );
+        let lost = LostVolumes::show(client, lost, at).await?;
+        let left = lost.describe_unsaved();
+        let LostVolumes { saved, unsaved } = lost;
 
         let is_possible = !saved.is_empty() && (self.claim.is_none() || unsaved.is_empty());
         ensure!(is_possible, "nothing was changed: no backup is known of {left}");
@@ -116,6 +105,91 @@ impl Args {
         }
         ensure!(!all.is_empty(), "node {node} has no volume with a claim");
         Ok((node.to_owned(), all))
+    }
+}
+
+/// The bound volumes of a machine that is gone.
+#[derive(Debug, Default)]
+pub struct LostVolumes {
+    /// Those with a backup, and those that may start empty.
+    saved: Vec<Claimed>,
+    unsaved: Vec<Claimed>,
+}
+
+impl LostVolumes {
+    /// Prints what the volumes of `node` lose. On a terminal it fails unless the user agrees.
+    pub async fn of_node(client: &Client, node: &str) -> Result<Self> {
+        let mut all = Claimed::all(client).await?;
+        all.retain(|one| one.volume.node() == node && one.is_bound());
+        if all.is_empty() {
+            return Ok(Self::default());
+        }
+
+        let lost = Self::show(client, all, None).await?;
+        if !lost.saved.is_empty() && std::io::stdin().is_terminal() {
+            let question = format!("Is {node} off, and shall its claims start from these backups?");
+            let hint = "--abandon-volumes removes the machine and leaves its claims bound to it";
+            ensure!(confirm(&question)?, "nothing was changed; {hint}");
+        }
+        Ok(lost)
+    }
+
+    async fn show(client: &Client, all: Vec<Claimed>, at: Option<Timestamp>) -> Result<Self> {
+        let heads = ["CLAIM", "LAST BACKUP", "LOST"].map(str::to_owned);
+        let rows = [heads].into_iter().chain(all.iter().map(|one| row(one, at)));
+        print::out(&base::table::render(rows))?;
+
+        let mut lost = Self::default();
+        for one in all {
+            if at.is_some() || last_backup(&one).is_some() || is_excluded(client, &one).await? {
+                lost.saved.push(one);
+            } else {
+                lost.unsaved.push(one);
+            }
+        }
+        Ok(lost)
+    }
+
+    /// Whether the machine has no bound volume.
+    pub fn is_empty(&self) -> bool {
+        self.saved.is_empty() && self.unsaved.is_empty()
+    }
+
+    /// Has the masters restore the volumes on other nodes, unless their own returns with the files.
+    /// The files on its disk are never touched.
+    pub async fn recover(&self, client: &Client) -> Result<()> {
+        for one in &self.saved {
+            let from = one.volume.node().to_owned();
+            let request =
+                Request { id: new_id(), action: Action::RecoverIfLost, from, ..Request::default() };
+            // A recovery that is under way keeps its progress. Any other request needs the node.
+            let decide = |volume: &Volume| {
+                let open = volume.open_request().filter(|_| volume.is_recovering());
+                Ok(Some(open.unwrap_or(&request).clone()))
+            };
+            one.replace_request(client, &decide).await?;
+        }
+
+        if !self.saved.is_empty() {
+            print::show(&format!(
+                "Its claims come back from their backups when a pod needs them; `{}` shows how \
+                 far they are.\n",
+                advice::command!("volume ls -A")
+            ))?;
+        }
+        if !self.unsaved.is_empty() {
+            print::show(&format!(
+                "warning: no backup is known of {}, and this command is repeated\n",
+                self.describe_unsaved()
+            ))?;
+        }
+        Ok(())
+    }
+
+    fn describe_unsaved(&self) -> String {
+        let claims: Vec<_> = self.unsaved.iter().map(|one| one.claim.to_string()).collect();
+        let claims = claims.join(", ");
+        format!("{claims}; a claim starts empty once it has the annotation {BACKUP_ENABLED}=false")
     }
 }
 

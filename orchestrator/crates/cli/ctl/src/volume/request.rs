@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use api::volume_requests::{
-    Action, COPIED_BYTES, Phase, REQUEST, Request, Status, Volume, to_json,
+    Action, COPIED_BYTES, Phase, REQUEST, Request, STALLED, Status, Volume, to_json,
 };
 use api::{Key, Object};
 use futures_util::{StreamExt as _, stream};
@@ -134,7 +134,7 @@ impl Claimed {
         Ok(print::show(&format!("{}: cancelled\n", self.claim))?)
     }
 
-    async fn replace_request(
+    pub(super) async fn replace_request(
         &self,
         client: &Client,
         decide: &dyn Fn(&Volume) -> Result<Option<Request>>,
@@ -223,6 +223,9 @@ impl Claimed {
         });
         let bytes = bytes.unwrap_or_default();
         match status.phase {
+            Phase::Copying if let Some(why) = self.object.annotation(STALLED) => {
+                format!("waiting{bytes}: {why}")
+            }
             Phase::Copying => format!("copying {source} to node {node}{bytes}"),
             Phase::Succeeded if message.is_empty() => format!("done: node {node} has {source}"),
             Phase::Succeeded => format!("done: {message}"),

@@ -12,6 +12,7 @@ use anyhow::{Context as _, ensure};
 use http::Method;
 use serde_json::Value;
 
+use ctl::LostVolumes;
 use flags::duration::below_a_day;
 use host::data_dir::{self, STORE};
 use host::{absolute, node_name, swap};
@@ -38,7 +39,8 @@ pub enum Command {
     /// List the masters and nodes; run it on a master
     #[command(alias = "list")]
     Ls(Target),
-    /// Retire a node or a master, running or dead, and free its name; run it on another master
+    /// Retire a node or a master, and free its name; the volumes of a dead one come back from their
+    /// backups. Run it on another master
     #[command(alias = "rm")]
     Remove(Remove),
     /// Set this stopped master's store aside, so that its next start joins the cluster anew: after
@@ -62,7 +64,7 @@ pub struct Remove {
     /// Do not drain it first, and abandon its volumes
     #[arg(long)]
     force: bool,
-    /// Remove a running machine although claims have their volumes on it. The files stay on its disk
+    /// Leave its claims bound to it, and neither move nor recover them. The files stay on its disk
     #[arg(long)]
     abandon_volumes: bool,
 }
@@ -233,8 +235,11 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
     let is_dead = member.is_some_and(|member| cluster.unreachable.contains(&member.id));
     let is_live = !is_dead && node.as_ref().is_some_and(is_ready);
     let drain = Drain::new(&cluster.api, name, Filter::PERMISSIVE);
+    let mut lost = LostVolumes::default();
     if is_live {
         vacate(&drain, args).await?;
+    } else if !args.force && !args.abandon_volumes {
+        lost = LostVolumes::of_node(&cluster.api, name).await?;
     }
     let left = drain.left_behind().await;
 
@@ -246,10 +251,11 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
     let registry = Registry::new(cluster.store.clone(), registry::Config::default());
     let was_master = member.is_some() || join::masters(&cluster.store).await?.contains(name);
     let was_bound = join::forget(&registry, name).await?;
-    ensure!(node.is_some() || was_bound || member.is_some(), unknown());
+    ensure!(node.is_some() || was_bound || member.is_some() || !lost.is_empty(), unknown());
     retire::delete_node(&cluster.api, name).await?;
 
     writeln!(out, "Removed {name}. {}", retire::advice(name, &left, is_live, was_master))?;
+    lost.recover(&cluster.api).await?;
     if was_master {
         writeln!(
             out,

@@ -305,7 +305,8 @@ async fn counterparts(registry: &Registry) -> anyhow::Result<Vec<Line>> {
 
 async fn volumes(registry: &Registry) -> anyhow::Result<Vec<Line>> {
     let mut tally = VolumeTally::default();
-    each(registry, &kinds::PERSISTENT_VOLUME, |volume| tally.add(&volume)).await?;
+    each(registry, &kinds::PERSISTENT_VOLUME, |volume| tally.add(&volume, Timestamp::now()))
+        .await?;
 
     let mut reporting = BTreeSet::new();
     if tally.has_bound() {
