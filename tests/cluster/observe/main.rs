@@ -9,6 +9,7 @@ mod operations;
 mod other_users;
 mod prometheus;
 mod rewind;
+mod rewind_release;
 mod simulate;
 mod sinks;
 mod tutorial;

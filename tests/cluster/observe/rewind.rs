@@ -93,6 +93,7 @@ fn a_namespace_goes_back_and_loses_no_data() {
     assert!(refusal.contains("had no objects"), "{refusal}");
 
     let then = own_an_object_and_note_the_time(&cluster);
+    only_a_new_fault_fails_the_wait(&cluster, &then);
     make_mistakes(&cluster);
     history_lists_the_mistakes(&cluster, &then);
     nothing_is_written_unasked_or_without_the_right(&cluster, &then);
@@ -121,10 +122,7 @@ fn a_namespace_goes_back_and_loses_no_data() {
     std::fs::remove_dir_all(cluster.data_dir().join("storage/.bin")).expect("is there");
     wait_for_trash(&cluster, 0);
     let plan = ours(&cluster, &format!("rewind -n shop --to {with_two_claims} --dry-run"), 0);
-    assert_has(
-        &plan,
-        &["leave  persistentvolumeclaim/v-db-1: it was deleted, and its files are not"],
-    );
+    assert_has(&plan, &["create persistentvolumeclaim/v-db-1: with the files of its last backup"]);
     a_later_namespace_gets_images_only_for_the_same_team(&cluster);
 }
 
@@ -224,20 +222,20 @@ fn run(cluster: &Cluster, args: &str) -> Output {
 }
 
 #[track_caller]
-fn ours(cluster: &Cluster, args: &str, code: i32) -> String {
+pub(super) fn ours(cluster: &Cluster, args: &str, code: i32) -> String {
     let output = run(cluster, args);
     assert_eq!(output.status.code(), Some(code), "{args}: {}", text(&output));
     text(&output)
 }
 
 #[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
+pub(super) fn assert_has(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is not in:\n{text}");
     }
 }
 
-fn now(cluster: &Cluster) -> String {
+pub(super) fn now(cluster: &Cluster) -> String {
     let window = cluster.kubectl("get --raw /orchestrator/v1/history");
     let window: Value = serde_json::from_str(&window).expect("JSON");
     window["now"].as_str().expect("a time").to_owned()
@@ -249,6 +247,16 @@ fn own_an_object_and_note_the_time(cluster: &Cluster) -> String {
     let metadata = format!("{{name: owned, namespace: shop, ownerReferences: [{owner}]}}");
     cluster.apply(&format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {metadata}"));
     now(cluster)
+}
+
+/// The Deployment of this namespace has never worked.
+fn only_a_new_fault_fails_the_wait(cluster: &Cluster, then: &str) {
+    let rewind = format!("rewind cm/settings -n shop --to {then} -y --wait --timeout 0");
+    assert_has(&ours(cluster, &rewind, 0), &["did not work at the earlier time either"]);
+
+    cluster.kubectl("-n shop create deployment new --image testbox:v1 -- no-such-command");
+    assert_has(&ours(cluster, &rewind, 1), &["shop does not work"]);
+    cluster.kubectl("-n shop delete deployment new");
 }
 
 fn make_mistakes(cluster: &Cluster) {
@@ -347,9 +355,8 @@ fn a_deleted_definition_returns_with_its_resources(cluster: &Cluster) {
     let rewind = format!("rewind -n shop --to {} -y", now(cluster));
     cluster.kubectl("delete crd carts.example.com");
 
-    // The Deployment of this namespace never works.
-    let done = ours(cluster, &format!("{rewind} --wait --timeout 0"), 1);
-    assert_has(&done, &["carts.example.com created", "/cart created", "shop does not work"]);
+    let done = ours(cluster, &rewind, 0);
+    assert_has(&done, &["carts.example.com created", "/cart created"]);
 }
 
 fn a_later_namespace_gets_images_only_for_the_same_team(cluster: &Cluster) {

@@ -10,7 +10,7 @@ from kubeapi import until
 from mistakes import MISTAKES, OUTSIDE_THE_RELEASE
 
 BINDINGS = f"/apis/{chart.RBAC}/v1/clusterrolebindings"
-WRITE = re.compile(r"^(?:create|update|delete|restart) .*", re.MULTILINE)
+WRITE = re.compile(r"^(?:create|update|delete|restart|replace|restore) .*", re.MULTILINE)
 REMEDY = re.compile(r"^leave .*\n  [^:\n]+: (orchestrator .*)", re.MULTILINE)
 LOST_IMAGE = f"image/{chart.PUSHED_IMAGE}: this will fail"
 

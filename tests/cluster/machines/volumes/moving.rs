@@ -303,8 +303,7 @@ fn a_claim_is_restored_and_a_lost_machine_is_recovered_from() {
     assert_eq!(Postgres::on_claim(cluster, "old", "old").check(), first);
     site.on_master("volume backup old");
     cluster.kubectl("delete deployment/old pvc/old --timeout=120s");
-    site.fail("volume restore old", "add --size");
-    site.succeed("volume restore old --size 1Gi --to node-2");
+    site.succeed("volume restore old --to node-2");
     assert_eq!(Postgres::on_claim(cluster, "old", "old").check(), first);
     cluster.kubectl("delete deployment/old pvc/old --timeout=120s");
     a_damaged_backup_is_named_and_nothing_is_switched(&site);

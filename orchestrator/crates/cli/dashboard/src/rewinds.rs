@@ -9,7 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use object_model::{Object, Status};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use user_client::rewind::{Action, Contents, Request, Step, Window, Writer};
+use user_client::rewind::{Contents, Request, Step, Window, Writer};
 use user_client::{Client, Error};
 
 use crate::diff;
@@ -46,7 +46,7 @@ async fn review(client: &Client, contents: &Contents, steps: &[Step<'_>]) -> Vec
     for step in steps {
         let mut entry = describe(step, writer.write(step).await.err().as_ref());
         entry["reconciler"] = step.reconciler().into();
-        if step.action == Action::Update {
+        if step.has_difference() {
             let [before, after] = step.texts();
             entry["diff"] = diff::hunks(&before, &after);
         }

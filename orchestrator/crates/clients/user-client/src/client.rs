@@ -11,18 +11,24 @@ use component_client::{JSON, Retries, SERVER_NAME, request};
 use http::header::{ACCEPT, AUTHORIZATION, USER_AGENT, WARNING};
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt as _;
+use jiff::Timestamp;
 use kube::Config;
 use parking_lot::Mutex;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::error::{describe, root_cause};
 use crate::yaml::is_printable;
-use crate::{Body, Error, Lines, Options};
+use crate::{Body, Error, Lines, Options, pages, with_query};
 
 /// Asks for the columns of `kubectl get`.
 pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
 const AGENT: &str = concat!("orchestrator/", env!("CARGO_PKG_VERSION"));
+
+/// How long a server may take to prepare a backup, and the pause between two rounds of retries.
+const BACKUP_PATIENCE: Duration = Duration::from_mins(60);
+const BACKUP_PAUSE: Duration = Duration::from_secs(1);
 
 /// Cheap to clone; clones share their connections.
 #[derive(Clone)]
@@ -34,6 +40,8 @@ pub struct Client {
     authorization: Option<HeaderValue>,
     /// The warnings that have been printed; `None` prints none.
     warned: Option<Arc<Mutex<BTreeSet<String>>>>,
+    /// The beginning of the paths that may be answered from a backup, and the backup's location.
+    backup: Option<Arc<(String, Option<String>)>>,
 }
 
 impl Client {
@@ -76,7 +84,15 @@ impl Client {
         let kube = kube::Client::try_from(config.clone())
             .map_err(|error| Error::Other(format!("context {context:?}: {}", describe(&error))))?;
         let config = Arc::new(config);
-        Ok(Self { kube, config, context, timeout: None, authorization: None, warned: None })
+        Ok(Self {
+            kube,
+            config,
+            context,
+            timeout: None,
+            authorization: None,
+            warned: None,
+            backup: None,
+        })
     }
 
     /// A client of the orchestrator at `address`, without a kubeconfig. The three texts are PEM.
@@ -106,6 +122,13 @@ impl Client {
     /// The same connections, for requests whose warnings do not concern the user.
     pub(crate) fn without_warnings(&self) -> Self {
         Self { warned: None, ..self.clone() }
+    }
+
+    /// The same connections, for which the objects of this one time may come from a backup. Preparing
+    /// a backup is much work for a server, so other times get only the history.
+    pub fn with_backups_at(&self, at: Timestamp, location: Option<&str>) -> Self {
+        let backup = (pages::path_at("/", Some(at)), location.map(str::to_owned));
+        Self { backup: Some(Arc::new(backup)), ..self.clone() }
     }
 
     /// Gives up on a request that has no answer within this time.
@@ -168,9 +191,31 @@ impl Client {
         Ok(self.in_time(body.collect()).await?.to_bytes())
     }
 
+    /// Waits while the server prepares the backup that has the answer.
     #[tasks::boxed]
     pub async fn get(&self, path: &str, accept: &str) -> Result<Value, Error> {
-        self.value(Request::get(path).header(ACCEPT, accept).body(Bytes::new())).await
+        let path = match self.backup.as_deref() {
+            Some((prefix, location)) if path.starts_with(prefix) => {
+                &with_query(path, &[pages::backup_parameter(location.as_deref())])
+            }
+            _ => path,
+        };
+
+        let start = Instant::now();
+        loop {
+            match self.value(Request::get(path).header(ACCEPT, accept).body(Bytes::new())).await {
+                Err(error)
+                    if error.reason() == "PreparingBackup" && start.elapsed() < BACKUP_PATIENCE =>
+                {
+                    if self.warned.is_some() {
+                        let progress = error.message().replace(char::is_control, " ");
+                        let _ = writeln!(std::io::stderr(), "Waiting: {progress}");
+                    }
+                    tokio::time::sleep(BACKUP_PAUSE).await;
+                }
+                answer => return answer,
+            }
+        }
     }
 
     #[tasks::boxed]

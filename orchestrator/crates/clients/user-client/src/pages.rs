@@ -10,6 +10,12 @@ pub fn path_at(path: &str, at: Option<Timestamp>) -> String {
     at.map_or_else(|| path.to_owned(), |at| format!("/orchestrator/v1/at/{at}{path}"))
 }
 
+/// The parameter that lets a server answer for a time from a backup: from the one at `location`, or
+/// else from its own, if its history lacks that time.
+pub(crate) fn backup_parameter(location: Option<&str>) -> (&'static str, &str) {
+    location.map_or(("backups", "true"), |url| ("from", url))
+}
+
 /// A list or Table, with its pages joined. A `page_size` of 0 asks for all at once.
 #[tasks::boxed]
 pub async fn read(

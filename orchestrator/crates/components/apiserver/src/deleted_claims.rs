@@ -1,6 +1,7 @@
 //! `/orchestrator/v1/bin/namespaces/NS/persistentvolumeclaims`: the deleted claims whose files are in
 //! a node's trash ([`controller_runtime::local_path::trash`]), for users who may list claims and not
 //! Nodes. Beside them are the volumes that outlast their claims, by the reclaim policy `Retain`.
+//! With `?saved=NAME`, the answer also has that claim as it was at its last backup.
 //!
 //! As with history, a right in one namespace does not reach into an earlier one of the same name.
 
@@ -12,6 +13,7 @@ use super::history::is_allowed_everywhere;
 use super::respond::{self, Body, Encoding};
 use api::kinds::{NAMESPACE, NODE, PERSISTENT_VOLUME};
 use api::{Key, Object, Status};
+use backup_state::{catalog, records};
 use controller_runtime::local_path::trash::{CLAIM_PREFIX, DeletedClaim};
 use controller_runtime::local_path::{ORDER_PREFIX, Order};
 use registry::ListOptions;
@@ -51,8 +53,26 @@ pub(super) async fn handle(
         Some(namespace) => retained(server, name, namespace.text(CREATED)).await?,
         None => Vec::new(),
     };
-    let answer = json!({"items": items, "retained": retained});
+    let mut answer = json!({"items": items, "retained": retained});
+    // A backup does not tell which namespace of the name it is of.
+    if sees_earlier && let Some(claim) = request.query.get("saved") {
+        answer["saved"] = saved(server, &Key::namespaced(name, claim)).await?.into();
+    }
     Ok(respond::value(StatusCode::OK, &answer, Encoding::JSON))
+}
+
+/// The claim's object at its last backup, by the catalogs of all places that the store has.
+async fn saved(server: &Server, claim: &Key) -> Result<Option<Value>, Status> {
+    let prefix = format!("{}entries/", records::ROOT);
+    let entries = records::list::<catalog::Entry>(server.registry.store(), &prefix).await;
+    let entries = entries.map_err(|error| Status::internal(format!("{error:#}")))?;
+    let entries: Vec<catalog::Entry> = entries.into_values().collect();
+
+    let title = Some(claim.to_string());
+    let versions = catalog::versions(&entries)
+        .filter(|(_, files)| files.claim == title && files.claim_object.is_some());
+    let last = versions.max_by_key(|(entry, _)| entry.time);
+    Ok(last.and_then(|(_, files)| files.claim_object.clone()))
 }
 
 /// The retained volumes of a namespace's claims, except those that were created before `since`.

@@ -75,6 +75,10 @@ impl Query {
             Some(moment) => Some(moment.resolve(&client).await?),
             None => None,
         };
+        let client = match at {
+            Some(at) => client.with_backups_at(at, None),
+            None => client,
+        };
         Ok(Reader::new(client, at, self.chunk_size))
     }
 

@@ -1,7 +1,9 @@
-//! `rewind`: puts the objects of a namespace back as they were.
+//! `rewind`: puts the objects and files of a namespace back as they were.
 //!
-//! [`user_client::rewind`] plans and writes. This shows the steps and asks, and `outcome` waits.
+//! [`user_client::rewind`] plans and writes. This shows the steps and asks, `files` restores
+//! backups, and `outcome` waits.
 
+mod files;
 mod outcome;
 
 use std::io::{IsTerminal as _, Write as _};
@@ -9,11 +11,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api::LabelSelector;
+use api::{LabelSelector, Object};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use similar::TextDiff;
-use user_client::rewind::{Action, Contents, Request, Scope, Step, Window, Writer};
+use user_client::rewind::{
+    Action, Contents, Request, Scope, Step, Window, Writer, time_of_revision,
+};
 use user_client::{Client, Options};
 
 use crate::apply::is_unreachable;
@@ -25,15 +29,16 @@ Examples:
   orchestrator rewind -n shop --to 10m --wait
   orchestrator rewind configmap/settings --to 15:04 --dry-run
   orchestrator rewind --release shop --to 10m      # also after helm uninstall
+  orchestrator rewind --release shop --revision 4 --volumes
+  orchestrator rewind pvc/data-db-0 -n shop --to 2d --from s3://backups/former
   orchestrator history -n shop --since 1h          # to find the time
 
-It shows the difference and asks before it writes. Pushed tags, generated Secrets, deleted CRDs and the
-namespace's cluster-wide bindings go back too, and pods with later settings are restarted. A step that
-could lose data or change another namespace is listed with its remedy. A deleted claim comes back with
-its last files, if its node's trash or a retained volume has them. The files of other volumes do not
-go back.";
+It shows the difference and asks before it writes. A time that the history lacks is read from the
+backups. A deleted claim comes back with its files, from the trash or else from its backup. The files
+of an existing claim go back only if you name it, or with --volumes. A step that could lose data or
+change another namespace is listed with its remedy.";
 
-/// Put a namespace, a Helm release or single objects back as they were
+/// Put a namespace, a Helm release, a claim or other objects back as they were
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -47,15 +52,24 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     release: Option<String>,
     /// The time to go back to, e.g. 10m, 15:04 or 2026-01-02T15:04:05Z
-    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
-    to: Moment,
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse, required_unless_present = "revision")]
+    to: Option<Moment>,
+    /// Go back to the time at which Helm had finished this revision of the release
+    #[arg(long, value_name = "NUMBER", requires = "release", conflicts_with_all = ["to", "from", "object", "selector"])]
+    revision: Option<u32>,
+    /// Existing claims get the files of their backups too, and lose what was written since
+    #[arg(long)]
+    volumes: bool,
+    /// Read the backups at this location, e.g. s3://BUCKET/FOLDER or a path on the masters
+    #[arg(long, value_name = "URL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    from: Option<String>,
     /// Only show the difference
     #[arg(long, conflicts_with_all = ["yes", "wait"])]
     dry_run: bool,
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
-    /// Wait until the namespace works, or else say why it does not, and fail
+    /// Wait until all works that worked then, or else say why it does not, and fail
     #[arg(long)]
     pub(crate) wait: bool,
     /// How long to wait; 0 looks once
@@ -73,9 +87,7 @@ impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
         let scope = self.scope()?;
         let client = Client::connect(&self.connection).await?;
-        let now = Window::fetch(&client).await?.now;
-        let at = self.to.seen_from(now, TimeZone::system()).context("--to is out of range")?;
-        ensure!(at <= now, "--to is in the future: the cluster's time is {now:.0}");
+        let at = self.time(&client).await?;
 
         if let Scope::Object { resource, name } = &scope
             && matches!(resource.as_str(), "ns" | "namespace" | "namespaces")
@@ -86,7 +98,16 @@ impl Args {
 
         let namespace = client.namespace().to_owned();
         let subject = scope.describe(&namespace);
-        let request = Request { namespace, at, scope, same_team: self.same_team };
+        let request = Request {
+            namespace,
+            at,
+            scope,
+            same_team: self.same_team,
+            revision: self.revision,
+            from: self.from.clone(),
+            with_volumes: self.volumes,
+            can_restore: true,
+        };
         let contents = user_client::rewind::read(&client, &request).await?;
         let steps = user_client::rewind::steps(&contents);
         let has_writes = steps.iter().any(Step::is_write);
@@ -110,14 +131,27 @@ impl Args {
             let question =
                 format!("Rewind {subject} of the context {} to {at:.0}?", client.context());
             ensure!(self.yes || confirm(&question)?, "nothing was changed");
-            has_succeeded = carry_out(&client, &contents, &steps, at).await?;
+            has_succeeded = carry_out(&client, &request, &contents, &steps).await?;
         }
         if self.wait {
-            Box::pin(outcome::wait(&client, &request, &steps, self.timeout)).await?;
+            Box::pin(outcome::wait(&client, &request, &contents, &steps, self.timeout)).await?;
             // The last line must not be an all-clear.
             ensure!(has_succeeded, "the rewind is incomplete: some of its writes have failed");
         }
         Ok(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+
+    /// The time to go back to, by the cluster's clock.
+    async fn time(&self, client: &Client) -> Result<Timestamp> {
+        let now = Window::fetch(client).await?.now;
+        if let Some((release, revision)) = self.release.as_ref().zip(self.revision) {
+            return Ok(time_of_revision(client, release, revision).await?.min(now));
+        }
+
+        let to = self.to.context("name a time with --to")?;
+        let at = to.seen_from(now, TimeZone::system()).context("--to is out of range")?;
+        ensure!(at <= now, "--to is in the future: the cluster's time is {now:.0}");
+        Ok(at)
     }
 
     fn scope(&self) -> Result<Scope> {
@@ -158,7 +192,7 @@ async fn review(client: &Client, contents: &Contents, steps: &[Step<'_>]) -> Str
 fn describe(step: &Step<'_>) -> String {
     let reason = step.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
     let mut text = format!("{:6} {}{reason}\n", step.action.verb(), step.name);
-    if step.action == Action::Update {
+    if step.has_difference() {
         text += &difference(step);
     }
     if let Some(remedy) = &step.remedy {
@@ -185,51 +219,70 @@ pub(crate) fn confirm(question: &str) -> Result<bool> {
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
-/// Writes the steps, and goes on after a refusal. Returns whether all have succeeded.
+/// Writes the steps and restores their backups, and goes on after a refusal. Returns whether all have
+/// succeeded.
 async fn carry_out(
     client: &Client,
+    request: &Request,
     contents: &Contents,
     steps: &[Step<'_>],
-    at: Timestamp,
 ) -> Result<bool> {
     let before = Window::fetch(client).await?.now;
     // A namespace cannot be rewound to a time at which it did not exist.
     let can_be_undone = !contents.is_namespace_deleted();
     let undo =
         if can_be_undone { format!(", or undo it with --to {before}") } else { String::new() };
-    print::note(&format!("If this is interrupted, finish it with --to {at}{undo}"));
+    print::note(&format!("If this is interrupted, finish it with --to {}{undo}", request.at));
 
     let mut writer = Writer::new(client, contents);
     let mut has_succeeded = true;
-    for step in steps {
-        let outcome = match step.action {
-            Action::Create => "created",
-            Action::Update => "updated",
-            Action::Delete => "deleted",
-            Action::Restart => "restarted",
-            Action::Leave => continue,
-        };
-        let Err(error) = writer.write(step).await.map_err(anyhow::Error::from) else {
-            report(&format!("{} {outcome}\n", step.name));
+    let mut needing_backups = Vec::new();
+    for step in steps.iter().filter(|step| step.is_write()) {
+        if let Err(error) = writer.write(step).await.map_err(anyhow::Error::from) {
+            has_succeeded = false;
+            let is_last = is_unreachable(&error);
+            print_error(&error.context(step.name.clone()));
+            if is_last {
+                print::note("The remaining steps were not tried.");
+                break;
+            }
             continue;
-        };
+        }
 
-        has_succeeded = false;
-        let is_last = is_unreachable(&error);
-        print_error(&error.context(step.name.clone()));
-        if is_last {
-            print::note("The remaining steps were not tried.");
-            break;
+        if let Some(outcome) = outcome_of(step.action) {
+            report(&format!("{} {outcome}\n", step.name));
+        }
+        if step.needs_backup() {
+            needing_backups.extend(step.versions.past.as_ref().map(Object::name));
         }
     }
 
     for warning in writer.warnings() {
         print::note(&format!("Warning: {warning}"));
     }
-    if can_be_undone {
-        print::note(&format!("To undo this: {}", contents.command(before)));
+    has_succeeded &= Box::pin(files::restore(client, request, &needing_backups)).await;
+
+    // Files that were replaced in place return only as far as they had a backup.
+    let restores = steps.iter().any(|step| step.action == Action::Restore);
+    let undo = request.scope.command(&request.namespace, before);
+    if can_be_undone && restores {
+        print::note(&format!("To undo this, as far as the files had a backup: {undo} --volumes"));
+    } else if can_be_undone {
+        print::note(&format!("To undo this: {undo}"));
     }
     Ok(has_succeeded)
+}
+
+/// `None` for an action that the writer does not complete.
+fn outcome_of(action: Action) -> Option<&'static str> {
+    match action {
+        Action::Create => Some("created"),
+        Action::Update => Some("updated"),
+        Action::Delete => Some("deleted"),
+        Action::Restart => Some("restarted"),
+        Action::Replace => Some("replaced"),
+        Action::Restore | Action::Leave => None,
+    }
 }
 
 /// Prints a result. A closed pipe must change neither the writes nor the exit code.

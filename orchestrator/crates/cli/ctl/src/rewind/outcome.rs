@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail};
 use api::Object;
 use base::backoff::Backoff;
 use tokio::time::{Instant, sleep, timeout};
-use user_client::rewind::{Request, Step};
+use user_client::rewind::{Action, Baseline, Contents, Request, Step};
 use user_client::why::{Answer, Level, explain_namespace};
 use user_client::{Client, JSON, escape, pages};
 
@@ -32,12 +32,17 @@ enum Health {
 }
 
 impl Health {
-    fn of(unfinished: String, answer: Answer) -> Self {
-        let has_findings = answer.has_problems || answer.level == Level::Doubt;
-        let findings = if has_findings { answer.text } else { String::new() };
-        if answer.has_problems || !unfinished.is_empty() {
+    /// Only a certain fault is a problem. The errors in a log may have been there at the earlier time.
+    fn of(unfinished: String, answer: Answer, is_excused: bool) -> Self {
+        let findings = if answer.level >= Level::Doubt { answer.text } else { String::new() };
+        if !unfinished.is_empty()
+            || answer.is_incomplete
+            || (answer.level == Level::Fault && !is_excused)
+        {
             Self::Problems(unfinished + &findings)
-        } else if has_findings {
+        } else if answer.level == Level::Fault {
+            Self::Doubts(findings + "\nThese did not work at the earlier time either.\n")
+        } else if answer.level == Level::Doubt {
             Self::Doubts(findings)
         } else {
             Self::Clear
@@ -45,17 +50,22 @@ impl Health {
     }
 }
 
-/// Fails unless the namespace works within `limit`. `shown` are the steps of the rewind.
+/// Fails unless all that worked at the earlier time works within `limit`. `shown` are the steps of the rewind.
 pub(super) async fn wait(
     client: &Client,
     request: &Request,
+    contents: &Contents,
     shown: &[Step<'_>],
     limit: Duration,
 ) -> Result<()> {
     let namespace = &request.namespace;
     let time = base::duration::format(limit);
     print::note(&format!("Waiting up to {time} for {namespace} to work."));
-    let health = poll(client, namespace, limit).await?;
+    let baseline = Baseline::read(client, contents).await.unwrap_or_else(|error| {
+        print::note(&format!("What worked at the earlier time is unknown: {}", error.message()));
+        Baseline::default()
+    });
+    let health = poll(client, namespace, &baseline, limit).await?;
 
     if let Err(error) = report_new_steps(client, request, shown).await {
         print::note(&format!("The result cannot be compared with the earlier state: {error:#}"));
@@ -67,7 +77,7 @@ pub(super) async fn wait(
             ));
         }
         Health::Doubts(doubts) => {
-            report(&format!("{doubts}\nThe roll-outs in {namespace} are complete.\n"));
+            report(&format!("{doubts}\nFound no new fault in {namespace}.\n"));
         }
         Health::Problems(problems) => {
             report(&problems);
@@ -78,13 +88,19 @@ pub(super) async fn wait(
 }
 
 /// Repeats the check until it finds no problems, or until `limit` has passed.
-async fn poll(client: &Client, namespace: &str, limit: Duration) -> Result<Health> {
+async fn poll(
+    client: &Client,
+    namespace: &str,
+    baseline: &Baseline,
+    limit: Duration,
+) -> Result<Health> {
     let start = Instant::now();
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     let mut was_well = false;
     loop {
         let is_last = start.elapsed() >= limit;
-        let result = timeout(CHECK_TIMEOUT, Box::pin(check(client, namespace, is_last))).await;
+        let result =
+            timeout(CHECK_TIMEOUT, Box::pin(check(client, namespace, baseline, is_last))).await;
         let is_well = matches!(result, Ok(Ok(Health::Clear | Health::Doubts(_))));
         if is_last || (is_well && was_well) {
             return result.context("the cluster does not answer")?;
@@ -97,16 +113,29 @@ async fn poll(client: &Client, namespace: &str, limit: Duration) -> Result<Healt
 }
 
 /// The present health. `why` makes many requests, so during a roll-out it is asked only at the end.
-async fn check(client: &Client, namespace: &str, is_last: bool) -> Result<Health> {
-    let unfinished = unfinished_rollouts(client, namespace).await?;
+async fn check(
+    client: &Client,
+    namespace: &str,
+    baseline: &Baseline,
+    is_last: bool,
+) -> Result<Health> {
+    let unfinished = unfinished_rollouts(client, namespace, baseline).await?;
     if !unfinished.is_empty() && !is_last {
         return Ok(Health::Problems(unfinished));
     }
-    Ok(Health::of(unfinished, explain_namespace(client, namespace).await?))
+
+    let answer = explain_namespace(client, namespace).await?;
+    let is_excused =
+        answer.level == Level::Fault && baseline.excuses_all(client, namespace).await?;
+    Ok(Health::of(unfinished, answer, is_excused))
 }
 
 /// A line for each unfinished roll-out. Until it ends, healthy pods of the unwanted version answer.
-async fn unfinished_rollouts(client: &Client, namespace: &str) -> Result<String> {
+async fn unfinished_rollouts(
+    client: &Client,
+    namespace: &str,
+    baseline: &Baseline,
+) -> Result<String> {
     let mut lines = String::new();
     for resource in ["deployments", "statefulsets", "daemonsets"] {
         let path = format!("/apis/apps/v1/namespaces/{}/{resource}", escape(namespace));
@@ -119,6 +148,7 @@ async fn unfinished_rollouts(client: &Client, namespace: &str) -> Result<String>
         for workload in pages::items(list).into_iter().filter_map(Object::from_value) {
             if workload.flag("/spec/paused")
                 || workload.text("/spec/updateStrategy/type") == Some("OnDelete")
+                || baseline.excuses(&workload)
             {
                 continue;
             }
@@ -137,6 +167,8 @@ async fn unfinished_rollouts(client: &Client, namespace: &str) -> Result<String>
 async fn report_new_steps(client: &Client, request: &Request, shown: &[Step<'_>]) -> Result<()> {
     let contents = user_client::rewind::read(client, request).await?;
     let mut steps = user_client::rewind::steps(&contents);
+    // Files cannot be compared, so they are planned each time that they are asked for.
+    steps.retain(|step| step.action != Action::Restore);
     steps.retain(|step| {
         step.is_write()
             || !shown.iter().any(|old| old.name == step.name && old.reason == step.reason)
@@ -154,16 +186,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn doubts_are_shown_but_are_no_problems() {
-        for (unfinished, level, has_problems, expected) in [
+    fn only_a_new_fault_or_an_unfinished_rollout_is_a_problem() {
+        let old = "why\nThese did not work at the earlier time either.\n";
+        for (unfinished, level, is_excused, expected) in [
             ("", Level::Note, false, Health::Clear),
             ("", Level::Doubt, false, Health::Doubts("why".into())),
-            ("", Level::Doubt, true, Health::Problems("why".into())),
+            ("", Level::Fault, false, Health::Problems("why".into())),
+            ("", Level::Fault, true, Health::Doubts(old.into())),
             ("web", Level::Note, false, Health::Problems("web".into())),
-            ("web ", Level::Doubt, false, Health::Problems("web why".into())),
+            ("web ", Level::Fault, true, Health::Problems("web why".into())),
         ] {
-            let answer = Answer { level, text: "why".into(), has_problems, ..Answer::default() };
-            assert_eq!(Health::of(unfinished.into(), answer), expected);
+            let answer = Answer { level, text: "why".into(), ..Answer::default() };
+            assert_eq!(Health::of(unfinished.into(), answer, is_excused), expected);
         }
     }
 }

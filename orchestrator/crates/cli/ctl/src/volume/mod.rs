@@ -5,7 +5,7 @@
 mod list;
 pub(crate) mod recover;
 pub(crate) mod request;
-mod restore;
+pub(crate) mod restore;
 
 use std::process::ExitCode;
 
@@ -25,7 +25,7 @@ Examples:
   orchestrator volume move data-db-0 -n shop
   orchestrator volume move data-db-0 --to n2";
 
-/// List, move and restore the volumes of the default class
+/// List and move the volumes of the default class; `rewind` restores them
 #[derive(Debug, clap::Args)]
 #[command(mut_args(inherited))]
 pub struct Args {
@@ -44,8 +44,10 @@ enum Command {
     #[command(after_help = MOVE_EXAMPLES)]
     Move(Move),
     /// Put a backup into its claim, or into a new one
+    #[command(hide = true)]
     Restore(restore::Args),
     /// Start from the last backups on other nodes, when a machine is gone for good
+    #[command(hide = true)]
     Recover(recover::Args),
     /// Stop a move, restore or recovery, and leave the volume as it was
     Cancel { claim: String },

@@ -47,7 +47,7 @@ pub(super) fn resource(kind: &api::Kind) -> Resource {
 }
 
 /// One object, if it exists.
-pub(super) async fn find(client: &Client, kind: &api::Kind, name: &str) -> Result<Option<Object>> {
+pub(crate) async fn find(client: &Client, kind: &api::Kind, name: &str) -> Result<Option<Object>> {
     let path = Target::named(&resource(kind), client.namespace(), name)?.path();
     match client.get(&path, JSON).await {
         Err(error) if error.code() == Some(404) => Ok(None),

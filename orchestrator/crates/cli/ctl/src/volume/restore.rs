@@ -1,4 +1,4 @@
-//! `volume restore`: in place, or into a claim that it creates.
+//! Restores a backup in place or into a new claim, for `rewind` and its older form `volume restore`.
 //!
 //! A new claim is bound at once to a new PersistentVolume that no node can reach. The masters give
 //! that volume its node when it is filled.
@@ -12,7 +12,8 @@ use http::Method;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
-use user_client::{Client, with_query};
+use user_client::rewind::{RESTORED_VOLUME, unbind};
+use user_client::{Client, JSON, escape, with_query};
 
 use super::Common;
 use super::request::{Claimed, find, new_id, resource};
@@ -21,13 +22,15 @@ use crate::get::moment::Moment;
 use crate::print;
 
 const EXAMPLES: &str = "\
+`rewind pvc/CLAIM` does this too, but for --version and --into.
+
 In place, the pods run until the backup is on their node. Then they are evicted, and the former
-files go into the node's trash. A claim that was deleted is created again.
+files go into the node's trash. A claim that was deleted is created again, as it was.
 
 Examples:
   orchestrator volume restore data-db-0 -n shop
   orchestrator volume restore data-db-0 --at 2h --into yesterday
-  orchestrator volume restore deleted --size 10Gi";
+  orchestrator volume restore data-db-0 --at 2d --from s3://backups/former";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -40,6 +43,9 @@ pub(super) struct Args {
     /// The newest backup at or before this time, e.g. 2h, 15:04 or 2026-01-02T15:04:05Z
     #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
     at: Option<Moment>,
+    /// Read the backups at this location, e.g. s3://BUCKET/FOLDER or a path on the masters
+    #[arg(long, value_name = "URL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    from: Option<String>,
     /// Create this claim, and leave the other as it is
     #[arg(long, value_name = "NEW_CLAIM")]
     into: Option<String>,
@@ -62,6 +68,7 @@ impl Args {
             action: Action::Restore,
             version: self.version.clone(),
             at: instant(self.at)?,
+            location: self.from.clone(),
             ..self.common.request()
         };
         match find(client, &PERSISTENT_VOLUME_CLAIM, &self.claim).await? {
@@ -71,10 +78,24 @@ impl Args {
                     "--size, --storage-class and --to are for a new claim, and {} exists; add --into",
                     claim.key()
                 );
-                let asked = Claimed::bound_to(client, &claim).await?.ask(client, request).await?;
-                self.common.follow(client, &[asked]).await
+                self.common.follow(client, &[ask_for_backup(client, &claim, request).await?]).await
             }
-            original => self.fill_new_claim(client, original.as_ref(), request).await,
+            Some(original) => self.fill_new_claim(client, Some(&original), request).await,
+            None => {
+                let saved = self.saved_claim(client).await?;
+                self.fill_new_claim(client, saved.as_ref(), request).await
+            }
+        }
+    }
+
+    /// The deleted claim as it was at its last backup, if the cluster knows that.
+    async fn saved_claim(&self, client: &Client) -> Result<Option<Object>> {
+        let namespace = escape(client.namespace());
+        let path = format!("/orchestrator/v1/bin/namespaces/{namespace}/persistentvolumeclaims");
+        match client.get(&with_query(&path, &[("saved", &self.claim)]), JSON).await {
+            // An older server has no such path.
+            Err(error) if matches!(error.code(), Some(403 | 404)) => Ok(None),
+            answer => Ok(Object::from_value(answer?["saved"].take())),
         }
     }
 
@@ -85,24 +106,14 @@ impl Args {
         request: Request,
     ) -> Result<()> {
         let claim = self.new_claim(original)?;
+        let request = Request { claim: Some(self.claim.clone()), to: self.to.clone(), ..request };
+
         // The server checks the claim, and gives it the default class.
         let checked = create(client, &PERSISTENT_VOLUME_CLAIM, &claim, "All").await?;
-        let class = checked.text("/spec/storageClassName").filter(|name| !name.is_empty());
-        let name = class.context("there is no default class; name one with --storage-class")?;
-        let class = find(client, &STORAGE_CLASS, name).await?;
-        let class =
-            class.filter(|class| class.text("/provisioner") == Some(LOCAL_PATH_PROVISIONER));
-        let class = class
-            .with_context(|| format!("{name:?} is not a class of the built-in provisioner"))?;
-        let source = Some(self.claim.clone());
-        let to = self.to.clone();
-        let request = Request { id: new_id(), claim: source, to, ..request };
-        let volume = empty_volume(&checked, &class, &request);
-        create(client, &PERSISTENT_VOLUME, &volume, "All").await?;
+        create_volume(client, &checked, request.clone(), "All").await?;
+
         let created = create(client, &PERSISTENT_VOLUME_CLAIM, &claim, "").await?;
-        let volume = empty_volume(&created, &class, &request);
-        let volume = create(client, &PERSISTENT_VOLUME, &volume, "").await?;
-        let asked = Claimed::of(volume).context("the server has changed the volume")?;
+        let asked = ask_for_backup(client, &created, request).await?;
         let followed = self.common.follow(client, std::slice::from_ref(&asked)).await;
         if followed.is_err() && has_failed(client, &asked).await {
             let path =
@@ -121,17 +132,57 @@ impl Args {
             format!("there is no claim {:?}; to create it from its backup, add --size", self.claim)
         })?;
         let modes = original.and_then(|claim| claim.get("/spec/accessModes").cloned());
-        Ok(json!({
+        let mut claim = object_of(json!({
             "apiVersion": "v1", "kind": "PersistentVolumeClaim",
             "metadata": {"name": self.into.as_ref().unwrap_or(&self.claim)},
             "spec": {
                 "accessModes": modes.unwrap_or_else(|| json!(["ReadWriteOnce"])),
                 "resources": {"requests": {"storage": size}},
                 "storageClassName": self.storage_class.as_deref().or_else(|| field("/spec/storageClassName")),
-                "volumeName": format!("pvc-restored-{}", new_id()),
             },
-        }))
+        }))?;
+
+        // Helm and operators know their claims by these. A copy under another name is not theirs.
+        if let Some(original) = original.filter(|_| self.into.is_none()) {
+            claim.copy(original, "/metadata/labels");
+            claim.copy(original, "/metadata/annotations");
+            unbind(&mut claim);
+        }
+        claim.set("/spec/volumeName", format!("{RESTORED_VOLUME}{}", new_id()));
+        Ok(claim.into_value())
     }
+}
+
+/// Asks for a backup in a claim's volume. A claim that was made for this gets that volume now.
+pub(crate) async fn ask_for_backup(
+    client: &Client,
+    claim: &Object,
+    request: Request,
+) -> Result<Claimed> {
+    let name = claim.text("/spec/volumeName").unwrap_or_default();
+    if name.starts_with(RESTORED_VOLUME) && find(client, &PERSISTENT_VOLUME, name).await?.is_none()
+    {
+        return create_volume(client, claim, request, "").await;
+    }
+    Claimed::bound_to(client, claim).await?.ask(client, request).await
+}
+
+async fn create_volume(
+    client: &Client,
+    claim: &Object,
+    request: Request,
+    dry_run: &str,
+) -> Result<Claimed> {
+    let name = claim.text("/spec/storageClassName").filter(|name| !name.is_empty());
+    let name = name.context("there is no default class; name one with --storage-class")?;
+    let class = find(client, &STORAGE_CLASS, name).await?;
+    let class = class.filter(|class| class.text("/provisioner") == Some(LOCAL_PATH_PROVISIONER));
+    let class =
+        class.with_context(|| format!("{name:?} is not a class of the built-in provisioner"))?;
+
+    let volume = empty_volume(claim, &class, &Request { id: new_id(), ..request });
+    let volume = create(client, &PERSISTENT_VOLUME, &volume, dry_run).await?;
+    Claimed::of(volume).context("the server has changed the volume")
 }
 
 pub(super) fn instant(at: Option<Moment>) -> Result<Option<Timestamp>> {
@@ -146,7 +197,7 @@ async fn create(client: &Client, kind: &Kind, object: &Value, dry_run: &str) -> 
 }
 
 /// Whether the request has ended without giving the volume any files.
-async fn has_failed(client: &Client, asked: &Claimed) -> bool {
+pub(crate) async fn has_failed(client: &Client, asked: &Claimed) -> bool {
     let now = find(client, &PERSISTENT_VOLUME, &asked.volume.name).await;
     now.ok().flatten().and_then(Claimed::of).is_some_and(|Claimed { volume, .. }| {
         let phase = volume.status.map(|status| status.phase);

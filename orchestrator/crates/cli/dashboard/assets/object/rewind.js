@@ -31,6 +31,7 @@ const ACTIONS = /** @type {const} */ ({
   update: { label: "Update", done: "Updated", tone: "info" },
   delete: { label: "Delete", done: "Deleted", tone: "bad" },
   restart: { label: "Restart", done: "Restarted", tone: "info" },
+  replace: { label: "Replace", done: "Replaced", tone: "bad" },
   leave: { label: "Leave", done: "Left", tone: "neutral" },
 });
 

@@ -110,6 +110,12 @@ pub(crate) async fn find(
         return Ok(());
     }
 
+    if contents.backup.is_some() {
+        let why = "only the history has their earlier images".to_owned();
+        contents.unread.unchecked.insert("pushed tags", why);
+        return Ok(());
+    }
+
     let lists = fetch(client, earlier_uid, contents).await;
     match lists {
         Err(error) if error.code() == Some(403) => {

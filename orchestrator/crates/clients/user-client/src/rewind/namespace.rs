@@ -53,7 +53,7 @@ pub(crate) async fn read(
         "the namespace {name} was deleted and created again after {:.0}, perhaps for another team. \
          If the team is the same, run `{} --same-team`",
         request.at,
-        contents.command(request.at)
+        contents.command()
     );
 
     let Some(mut past) = past else { return Ok(None) };
@@ -83,7 +83,9 @@ pub(crate) async fn read(
 pub(crate) fn needs_same_team(contents: &Contents, versions: &Versions, action: Action) -> bool {
     match &versions.data {
         Some(Data::Images(_)) => true,
-        Some(Data::Trash(_)) => false,
+        // The claim of today's team is not replaced.
+        Some(Data::Trash(_) | Data::Backup(_)) => versions.live.is_some(),
+        Some(Data::Empty | Data::Record(_) | Data::Lacking(_)) => false,
         // The claim is created and stays Pending, so that no pod starts on an empty volume.
         Some(Data::Retained(_)) => versions.live.is_some(),
         // It must not outlive its Service.

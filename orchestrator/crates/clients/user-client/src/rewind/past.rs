@@ -2,19 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::future::join;
 use jiff::Timestamp;
 use object_model::{Key, Object};
 use serde_json::Value;
 
+use crate::rewind::claims::Backup;
 use crate::rewind::hosts::Owners;
 use crate::rewind::images::Images;
 use crate::rewind::nodes::Nodes;
 use crate::rewind::retained::Retained;
 use crate::rewind::scope::{Part, Scope};
+use crate::rewind::step::Left;
 use crate::rewind::trash::Files;
-use crate::rewind::{items, text};
+use crate::rewind::{Request, items, text};
 use crate::{Client, Discovery, Error, JSON, Resource, pages, with_query};
 
 /// Below this path a server has the changes of each object.
@@ -67,6 +69,14 @@ pub struct Window {
     pub oldest: Timestamp,
 }
 
+/// What the server says of the earlier time as a whole.
+pub(crate) struct Source {
+    /// The custom resources that were served then, and whose CRD is gone. An old server gives `None`.
+    pub(crate) deleted_resources: Option<Vec<Resource>>,
+    pub(crate) backup: Option<(Timestamp, String)>,
+    pub(crate) has_no_trash: bool,
+}
+
 /// The earlier and the live object of one name. At least one of the two exists.
 pub struct Versions {
     pub(crate) resource: Resource,
@@ -79,11 +89,18 @@ pub struct Versions {
     pub(crate) part: Part,
 }
 
-/// Data outside the store, which comes back with a deleted object.
+/// What comes back with an object, beyond its earlier version.
 pub(crate) enum Data {
     Trash(Files),
     Retained(Retained),
+    Backup(Backup),
+    /// A claim that had no files, or whose owner wants no backups of them.
+    Empty,
     Images(Images),
+    /// A record of Helm that continues its release, with a note for the plan.
+    Record(String),
+    /// It cannot be had, for this reason.
+    Lacking(Left),
 }
 
 /// The objects of one namespace, and for a rewind all other facts that its plan depends on.
@@ -92,6 +109,16 @@ pub struct Contents {
     pub(crate) namespace: String,
     pub(crate) at: Timestamp,
     pub(crate) scope: Scope,
+    /// If a backup has the earlier objects: the moment that it holds, and its URL.
+    pub(crate) backup: Option<(Timestamp, String)>,
+    /// The releases that are taken from another time, at which Helm had finished.
+    pub(crate) settled: Vec<(String, Timestamp)>,
+    /// These three are as in [`Request`].
+    pub(crate) from: Option<String>,
+    pub(crate) with_volumes: bool,
+    pub(crate) can_restore: bool,
+    /// The nodes delete the files of a deleted claim at once.
+    pub(crate) has_no_trash: bool,
     /// The namespace was deleted and created again, and the user has not passed `--same-team`.
     pub(crate) may_be_other_team: bool,
     pub objects: Vec<Versions>,
@@ -158,23 +185,43 @@ impl Window {
     }
 }
 
-/// The custom resources that were served at `at`, and whose CRD is gone. An old server gives `None`.
-pub(crate) async fn deleted_resources(
-    client: &Client,
-    at: Timestamp,
-) -> Result<Option<Vec<Resource>>> {
-    let path = with_query(HISTORY, &[("at", &at.to_string())]);
-    let window = client.get(&path, JSON).await?;
-    let resource = |entry: &Value| Resource {
-        group: text(&entry["group"]).to_owned(),
-        version: text(&entry["version"]).to_owned(),
-        kind: text(&entry["kind"]).to_owned(),
-        plural: text(&entry["name"]).to_owned(),
-        namespaced: entry["namespaced"] == true,
-        verbs: vec!["list".to_owned(), "create".to_owned()],
-        ..Resource::default()
-    };
-    Ok(window["deletedResources"].as_array().map(|entries| entries.iter().map(resource).collect()))
+impl Source {
+    pub(crate) async fn fetch(client: &Client, request: &Request) -> Result<Self> {
+        let from = request.from.as_deref();
+        let path = with_query(HISTORY, &[("at", &request.at.to_string())]);
+        let query = [("namespace", &*request.namespace), pages::backup_parameter(from)];
+        let window = match client.get(&with_query(&path, &query), JSON).await {
+            // Backups take more rights than the history.
+            Err(error) if error.code() == Some(403) && from.is_none() => {
+                client.get(&path, JSON).await?
+            }
+            window => window?,
+        };
+
+        let time = object_model::time::parse(text(&window["backup"]["time"]));
+        let backup = time.map(|time| (time, text(&window["backup"]["location"]).to_owned()));
+        ensure!(
+            from.is_none() || backup.is_some(),
+            "--from needs a newer release on the masters: {} reads no backups",
+            client.server()
+        );
+
+        let resource = |entry: &Value| Resource {
+            group: text(&entry["group"]).to_owned(),
+            version: text(&entry["version"]).to_owned(),
+            kind: text(&entry["kind"]).to_owned(),
+            plural: text(&entry["name"]).to_owned(),
+            namespaced: entry["namespaced"] == true,
+            verbs: vec!["list".to_owned(), "create".to_owned()],
+            ..Resource::default()
+        };
+        let entries = window["deletedResources"].as_array();
+        Ok(Self {
+            deleted_resources: entries.map(|entries| entries.iter().map(resource).collect()),
+            backup,
+            has_no_trash: window["retentionSeconds"] == 0,
+        })
+    }
 }
 
 impl Versions {
@@ -209,12 +256,16 @@ impl Versions {
         self.resource.path(Some(&self.namespace), Some(&self.name))
     }
 
-    /// Whether the earlier object is a claim that is gone. Claims of ephemeral volumes do not count.
+    /// Whether it is a claim. Those of ephemeral volumes do not count: they go with their pods.
+    pub(crate) fn is_claim(&self) -> bool {
+        self.kind() == "PersistentVolumeClaim"
+            && self.both().all(|claim| claim.controller().is_none_or(|owner| owner.kind != "Pod"))
+    }
+
+    /// Whether the earlier object is a claim that is gone.
     pub(crate) fn is_deleted_claim(&self) -> bool {
         let Some(past) = &self.past else { return false };
-        self.kind() == "PersistentVolumeClaim"
-            && past.controller().is_none_or(|owner| owner.kind != "Pod")
-            && self.live.as_ref().is_none_or(|live| live.uid() != past.uid())
+        self.is_claim() && self.live.as_ref().is_none_or(|live| live.uid() != past.uid())
     }
 
     /// Whether the object was created, updated or deleted since the earlier time.
@@ -239,7 +290,8 @@ impl Versions {
 
     /// Whether its controller can make it again. None can do that with files or a random password.
     pub(crate) fn follows_controller(&self) -> bool {
-        self.has_controller() && !self.is_deleted_claim() && !self.is_generated_secret()
+        let had_files = self.is_claim() && self.past.is_some();
+        self.has_controller() && !had_files && !self.is_generated_secret()
     }
 
     /// Whether these are endpoints that a program maintains, and not addresses that a user has listed.
@@ -376,9 +428,19 @@ impl Contents {
         Ok(())
     }
 
-    /// The command that rewinds the same objects to another time.
-    pub fn command(&self, to: Timestamp) -> String {
-        self.scope.command(&self.namespace, to)
+    /// The command that repeats this rewind.
+    pub fn command(&self) -> String {
+        let volumes = if self.with_volumes { " --volumes" } else { "" };
+        format!("{}{volumes}", self.command_for(&self.scope, &self.namespace))
+    }
+
+    /// The command that rewinds other objects to the same time, from the same backups.
+    pub(crate) fn command_for(&self, scope: &Scope, namespace: &str) -> String {
+        let command = scope.command(namespace, self.at);
+        match &self.from {
+            Some(url) => format!("{command} --from {}", advice::quote(url)),
+            None => command,
+        }
     }
 
     pub fn is_namespace_deleted(&self) -> bool {
@@ -400,7 +462,7 @@ impl Contents {
                 "Left out: objects outside the namespace that you may not list. An administrator \
                  can check the bindings, CRDs, Services and others that it uses with \
                  `{} --dry-run`.",
-                advice::for_administrator(|| self.command(self.at))
+                advice::for_administrator(|| self.command())
             ));
         }
         if *is_old_server {

@@ -2,20 +2,20 @@
 //!
 //! Objects with a controller follow it, except for claims and Secrets, which it cannot make again.
 //! A step that could lose data, run a finished program again or change another namespace is left to
-//! the user, with a remedy. A deleted claim comes back only with its files.
+//! the user, with a remedy. `claims` decides on claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use object_model::Object;
 use serde_json::Value;
 
+use crate::rewind::claims::{self, Claims};
 use crate::rewind::images::Images;
 use crate::rewind::namespace::needs_same_team;
 use crate::rewind::past::{CRD, Contents, Data, Versions, definition_name};
-use crate::rewind::retained::VOLUME_NAME;
 use crate::rewind::scope::Part;
 use crate::rewind::step::Remedy::{
-    AskAdministrator, Delete, Inspect, Push, RestoreBackup, RewindByName, RewindLater, SameTeam,
+    AskAdministrator, Delete, Inspect, Push, RewindByName, SameTeam,
 };
 use crate::rewind::step::{Action, Decision, Left, OWNERS, Step};
 use crate::rewind::{
@@ -29,6 +29,7 @@ const OLD_TOKEN: Left = Left("its token of that time is no longer valid", Inspec
 /// The facts about other objects that an object's step depends on.
 struct Surroundings<'a> {
     contents: &'a Contents,
+    claims: Claims<'a>,
     /// The uids of the objects whose deletion would take a claim along; `None` if that is unknown.
     claim_owners: Option<BTreeSet<&'a str>>,
     /// The kinds and names of the workloads that had an autoscaler at both times.
@@ -57,6 +58,10 @@ enum Phase {
     /// A Service waits until the others have given up its node ports.
     DisplacedServices,
     Restarts,
+    /// A pod is made anew once its template, its settings and its claims are back.
+    Pods,
+    /// As with Helm, a new revision is recorded when its objects are written.
+    Records,
 }
 
 /// The steps from the live objects to the earlier ones, in the order in which to write them.
@@ -66,6 +71,7 @@ pub fn steps(contents: &Contents) -> Vec<Step<'_>> {
         !contents.unread.forbidden.iter().any(|name| name == "persistentvolumeclaims");
     let surroundings = Surroundings {
         contents,
+        claims: Claims::new(contents),
         claim_owners: if knows_claims { Some(claim_owners(objects)) } else { None },
         autoscaled: objects.iter().filter_map(scale_target).collect(),
     };
@@ -76,6 +82,7 @@ pub fn steps(contents: &Contents) -> Vec<Step<'_>> {
     restarts::add(contents, &workloads, &mut steps);
     api_readers::add(contents, &workloads, &mut steps);
     digests::add(contents, &workloads, &mut steps);
+    claims::replace_users(contents, &mut steps);
     steps.extend(hosts::steps(contents));
     steps.extend(contents.callees.iter().filter_map(|service| callees::step(contents, service)));
     steps.extend(neighbours::steps(contents));
@@ -103,6 +110,8 @@ fn phase<'a>(
         }
         Action::Delete => Phase::Deletions,
         Action::Restart => Phase::Restarts,
+        Action::Replace if versions.kind() == "Pod" => Phase::Pods,
+        _ if matches!(versions.data, Some(Data::Record(_))) => Phase::Records,
         _ if displaced.contains(&step.name) => Phase::DisplacedServices,
         _ if versions.namespace.is_empty() && !versions.kind().is_empty() => Phase::ClusterScoped,
         _ if versions.data.is_some() => Phase::Data,
@@ -156,18 +165,13 @@ impl Surroundings<'_> {
             _ if kind == "PersistentVolume" => Err(outside::lost_volume(versions)?),
             (None, Some(live)) if !live.is_deleting() => self.deletion(kind, live),
             (None, _) => return None,
-            (Some(_), None) if kind == "PersistentVolumeClaim" => claim_creation(versions),
+            (Some(_), _) if versions.is_claim() => self.claims.decide(versions)?,
+            _ if let Some(Data::Lacking(left)) = versions.data => Err(left),
             (Some(_), None) if definition_name(&versions.resource) == VOLUME_SNAPSHOTS => {
                 Err(Left("it was deleted, and a new one would hold today's files", Inspect))
             }
             (Some(past), None) => creation(kind, past),
-            (Some(_), Some(live)) if live.is_deleting() => {
-                Err(Left("it is being deleted; rewind again when it is gone", RewindLater))
-            }
-            // A claim is never updated: binding has changed it since, and it cannot shrink.
-            (Some(past), Some(live)) if kind == "PersistentVolumeClaim" => {
-                claim_replacement(past, live, versions.data.as_ref())?
-            }
+            (Some(_), Some(live)) if live.is_deleting() => Err(Left::BEING_DELETED),
             (Some(past), Some(live)) => {
                 step.kept.extend(self.kept(kind, past, live));
                 if step.is_same(past, live) {
@@ -184,7 +188,7 @@ impl Surroundings<'_> {
     /// Holds back a write that goes beyond the selection, the namespace or the user's rights.
     fn permit(&self, versions: &Versions, action: Action) -> Decision {
         let contents = self.contents;
-        if versions.part == Part::Dependency && action != Action::Create {
+        if versions.part == Part::Dependency && matches!(action, Action::Update | Action::Delete) {
             return Err(Left("the selected objects use it, and it has changed", RewindByName));
         }
         if versions.namespace != contents.namespace {
@@ -293,41 +297,6 @@ impl Surroundings<'_> {
 
     fn may_own_claims(&self, uid: &str) -> bool {
         self.claim_owners.as_ref().is_none_or(|owners| owners.contains(uid))
-    }
-}
-
-const NAME_IS_TAKEN: &str =
-    "a new claim has its name; delete that and rewind again to get the earlier files";
-const WAS_REPLACED: &str = "it was created anew, and its earlier files are not in the trash";
-
-fn claim_creation(versions: &Versions) -> Decision {
-    Err(match &versions.data {
-        None => Left(
-            "it was deleted, and its files are not in the trash; a StatefulSet or an operator \
-             would create it anew, empty",
-            RestoreBackup,
-        ),
-        Some(Data::Trash(files)) if files.is_pending() && files.is_of_earlier_namespace() => Left(
-            "its node has not put its files into the trash yet; rewind again when it has",
-            RewindLater,
-        ),
-        Some(_) => return Ok(Action::Create),
-    })
-}
-
-/// Decides on a claim whose name exists at both times; `None` if it has the same files.
-fn claim_replacement(past: &Object, live: &Object, data: Option<&Data>) -> Option<Decision> {
-    let has_its_files = past.uid() == live.uid()
-        || live.text("/spec/dataSourceRef/name") == Some(past.uid())
-        || past.text(VOLUME_NAME).is_some_and(|name| live.text(VOLUME_NAME) == Some(name));
-    match data {
-        // An earlier rewind has created the claim, and may not have got to its volume.
-        Some(Data::Retained(volume)) if volume.is_requested_by(live) => {
-            if volume.is_bound_to(live) { None } else { Some(Ok(Action::Create)) }
-        }
-        _ if has_its_files => None,
-        Some(_) => Some(Err(Left(NAME_IS_TAKEN, Delete))),
-        None => Some(Err(Left(WAS_REPLACED, RestoreBackup))),
     }
 }
 

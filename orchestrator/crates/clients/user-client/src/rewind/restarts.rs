@@ -1,6 +1,7 @@
 //! The pods that a rewind would leave with later settings, a later build or an invalid token. Pure.
 //!
 //! Their workload is restarted by a roll-out. If it has none, the pod is listed for the user to delete.
+//! A pod that would hold up the roll-out for ever is replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,6 +9,7 @@ use object_model::Object;
 
 use crate::rewind::images::{self, Image};
 use crate::rewind::past::{Contents, Versions};
+use crate::rewind::scope::Part;
 use crate::rewind::step::{Action, RESTARTED, Remedy, Step};
 use crate::rewind::workloads::{LivePod, Workload, container_statuses};
 use crate::rewind::{items, settings};
@@ -75,7 +77,15 @@ impl<'a> Planner<'a> {
         let mut steps = Vec::new();
         let mut restart_cause = None;
         for pod in &workload.live_pods {
-            let has_later_template = changes_template && !earlier.share_template_with(pod.object);
+            let has_later_template = match (changes_template, is_updated(versions, pod.object)) {
+                (true, Some(true)) => true,
+                (true, _) => !earlier.share_template_with(pod.object),
+                // The template is back already, and the roll-out waits for this pod.
+                (false, Some(false)) => {
+                    versions.part >= Part::Selected && rolls_out && is_stuck(rewound, pod.object)
+                }
+                (false, _) => false,
+            };
             let cause = if has_later_template {
                 "has a later template".to_owned()
             } else {
@@ -83,8 +93,11 @@ impl<'a> Planner<'a> {
                 cause
             };
 
-            if !rolls_out || blocks_rollout(rewound, pod.object) {
-                steps.push(self.leave(pod, &cause, rolls_out));
+            if is_stuck(rewound, pod.object) && !self.contents.denied.contains(&versions.name()) {
+                let reason = Some(format!("it {cause}, and is not ready"));
+                steps.push(Step { reason, ..Step::new(pod.versions, Action::Replace) });
+            } else if !rolls_out {
+                steps.push(self.leave(pod, &cause));
             }
             if rolls_out && !has_later_template && !is_being_restarted(versions, pod.object) {
                 restart_cause = Some(cause);
@@ -102,10 +115,8 @@ impl<'a> Planner<'a> {
         steps
     }
 
-    fn leave(&self, pod: &LivePod<'a>, cause: &str, rolls_out: bool) -> Step<'a> {
-        let outlook = if rolls_out {
-            "holds up the roll-out until it is ready or deleted"
-        } else if pod.object.controller().is_some() {
+    fn leave(&self, pod: &LivePod<'a>, cause: &str) -> Step<'a> {
+        let outlook = if pod.object.controller().is_some() {
             "is replaced only if you delete it"
         } else {
             "has no controller; delete it and create it again"
@@ -206,10 +217,17 @@ pub(crate) fn rolls_out(workload: &Object) -> bool {
         && workload.int("/spec/updateStrategy/rollingUpdate/partition").unwrap_or(0) == 0
 }
 
-/// An ordered StatefulSet waits for a pod to become ready, even if its template is no longer wanted.
-fn blocks_rollout(workload: &Object, pod: &Object) -> bool {
-    workload.text("/spec/podManagementPolicy") == Some("OrderedReady")
-        && pod.condition("Ready").is_none_or(|ready| ready["status"] != "True")
+/// A StatefulSet waits for a pod to become ready, even if its template is no longer wanted. Such a pod
+/// serves nobody, so replacing it causes no outage.
+fn is_stuck(workload: &Object, pod: &Object) -> bool {
+    workload.kind() == "StatefulSet"
+        && workload.controller().is_none()
+        && !pod_health::is_ready(pod)
+}
+
+/// Whether a pod of a StatefulSet has today's template; `None` for other workloads.
+fn is_updated(workload: &Versions, pod: &Object) -> Option<bool> {
+    Some(workload.live.as_ref()?.text("/status/updateRevision")? == revision(pod)?)
 }
 
 /// Whether the roll-out of an earlier rewind has yet to reach this pod.

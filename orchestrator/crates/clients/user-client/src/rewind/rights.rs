@@ -45,7 +45,7 @@ fn attributes(step: &Step<'_>) -> Option<Value> {
         Action::Create if !is_namespace => "create",
         Action::Update | Action::Restart => "update",
         Action::Delete => "delete",
-        Action::Create | Action::Leave => return None,
+        Action::Create | Action::Replace | Action::Restore | Action::Leave => return None,
     };
 
     let is_extra = step.action == Action::Restart || (namespace.is_empty() && *part != Part::Named);

@@ -43,7 +43,8 @@ pub(crate) enum Part {
 }
 
 impl Scope {
-    pub(crate) fn command(&self, namespace: &str, to: Timestamp) -> String {
+    /// The command that rewinds these objects.
+    pub fn command(&self, namespace: &str, to: Timestamp) -> String {
         match self {
             Self::Namespace => advice::command!("rewind -n {} --to {}", namespace, to),
             Self::Object { resource, name } => {

@@ -112,8 +112,9 @@ pub(crate) fn started_during_change(contents: &Contents) -> BTreeSet<String> {
 pub(crate) async fn find(client: &Client, contents: &mut Contents) -> Result<(), Error> {
     for (key, path) in lookups(contents) {
         let setting = match client.get(&path, JSON).await {
-            // The node's clock is far ahead, or the user may list and not get.
-            Err(error) if matches!(error.code(), Some(400 | 403)) => continue,
+            // The node's clock is far ahead, the user may list and not get, or the pod is older
+            // than the history.
+            Err(error) if matches!(error.code(), Some(400 | 403 | 410)) => continue,
             Err(error) if error.code() == Some(404) => None,
             setting => Object::from_value(setting?),
         };

@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 
 use crate::rewind::images::{GONE, Images};
 use crate::rewind::past::{Contents, Data, Versions};
-use crate::rewind::trash::SIZE;
+use crate::rewind::retained::VOLUME_NAME;
+use crate::rewind::scope::Scope;
+use crate::rewind::trash::unbind;
 use crate::{LAST_APPLIED, mask_secret, to_yaml};
 
 /// The fields that the server sets.
@@ -51,6 +53,10 @@ pub enum Action {
     Delete,
     /// The workload stays as it is, and its pods are replaced.
     Restart,
+    /// A claim makes way for the earlier one of its name, or a pod for the next one.
+    Replace,
+    /// A claim stays, and gets the files of a backup.
+    Restore,
     /// The object differs from its earlier version, and is left to the user.
     Leave,
 }
@@ -71,7 +77,9 @@ pub(crate) enum Remedy {
     AskAdministrator,
     Delete,
     Restart,
-    RestoreBackup,
+    /// Only the command line restores backups.
+    CommandLine,
+    HelmRollback,
     Push,
     /// Only the user can judge, from the earlier version.
     Inspect,
@@ -102,9 +110,16 @@ impl Action {
             Self::Update => "update",
             Self::Delete => "delete",
             Self::Restart => "restart",
+            Self::Replace => "replace",
+            Self::Restore => "restore",
             Self::Leave => "leave",
         }
     }
+}
+
+impl Left {
+    pub(crate) const BEING_DELETED: Self =
+        Self("it is being deleted; rewind again when it is gone", Remedy::RewindLater);
 }
 
 impl Remedy {
@@ -113,41 +128,25 @@ impl Remedy {
         let name = versions.name();
         let namespace = if versions.namespace.is_empty() { rewound } else { &versions.namespace };
         let (purpose, command) = match self {
-            Self::RewindByName => (
-                "To rewind it all the same",
-                advice::command!("rewind {} -n {} --to {}", name, namespace, at),
-            ),
-            Self::RewindLater => ("To try again", contents.command(*at)),
+            Self::RewindByName => {
+                let resource = versions.resource.qualified_kind();
+                let scope = Scope::Object { resource, name: versions.name.clone() };
+                ("To rewind it all the same", contents.command_for(&scope, namespace))
+            }
+            Self::RewindLater => ("To try again", contents.command()),
             Self::SameTeam => {
-                ("If the team is the same", format!("{} --same-team", contents.command(*at)))
+                ("If the team is the same", format!("{} --same-team", contents.command()))
             }
             Self::AskAdministrator => {
-                ("An administrator can run", advice::for_administrator(|| contents.command(*at)))
+                ("An administrator can run", advice::for_administrator(|| contents.command()))
             }
             Self::Delete => ("To delete it", advice::command!("delete {} -n {}", name, namespace)),
             Self::Restart => (
                 "If it reads only at its start, run after the rewind",
                 advice::command!("rollout restart {} -n {}", name, namespace),
             ),
-            Self::RestoreBackup if versions.live.is_some() => (
-                "To restore its backup beside it",
-                advice::command!(
-                    "volume restore {} -n {} --at {} --into {}-earlier",
-                    versions.name,
-                    namespace,
-                    at,
-                    versions.name
-                ),
-            ),
-            Self::RestoreBackup => (
-                "To restore its backup",
-                advice::command!(
-                    "volume restore {} -n {} --size {}",
-                    versions.name,
-                    namespace,
-                    size(versions)
-                ),
-            ),
+            Self::CommandLine => ("The command line restores it", contents.command()),
+            Self::HelmRollback => return "To see Helm's revisions, run `helm history`".to_owned(),
             Self::Push => (
                 "If you still have that build",
                 advice::command!("image push {} -n {}", versions.name, namespace),
@@ -159,10 +158,6 @@ impl Remedy {
         };
         format!("{purpose}: {command}")
     }
-}
-
-fn size(claim: &Versions) -> &str {
-    claim.past.as_ref().and_then(|past| past.text(SIZE)).unwrap_or_default()
 }
 
 impl<'a> Step<'a> {
@@ -198,6 +193,13 @@ impl<'a> Step<'a> {
         self.action != Action::Leave
     }
 
+    /// Whether it is the step of a claim that gets its files from a backup. The
+    /// [`Writer`](super::Writer) at most creates the claim, naming a volume that does not exist yet, so
+    /// that its pods wait.
+    pub fn needs_backup(&self) -> bool {
+        self.is_write() && matches!(self.versions.data, Some(Data::Backup(_)))
+    }
+
     /// The way out if the server finds this update invalid. `None` unless the object was created
     /// anew or made immutable, since only then can it differ in a field that no update changes.
     pub(crate) fn remedy_if_invalid(&self, contents: &Contents) -> Option<String> {
@@ -211,7 +213,7 @@ impl<'a> Step<'a> {
         }
 
         let delete = advice::command!("delete {} -n {}", self.name, versions.namespace);
-        let rewind = contents.command(contents.at);
+        let rewind = contents.command();
         Some(format!("If that field cannot change, run `{delete}` and then `{rewind}`"))
     }
 
@@ -238,6 +240,8 @@ impl<'a> Step<'a> {
         match (self.versions.kind(), &self.versions.data) {
             (_, Some(Data::Trash(files))) => files.request_in(desired),
             (_, Some(Data::Retained(volume))) => volume.request_in(desired),
+            (_, Some(Data::Backup(_))) => unbind(desired),
+            (_, Some(Data::Empty)) if past.get(VOLUME_NAME).is_some() => unbind(desired),
             ("Pod", _) => {
                 desired.remove("/spec/ephemeralContainers");
                 // The pod keeps its node only if its author chose that, and not the scheduler.
@@ -271,7 +275,7 @@ impl<'a> Step<'a> {
 
     /// What becomes of the data of a claim or a repository.
     pub(crate) fn note(&self, contents: &Contents) -> Option<String> {
-        Some(match self.versions.data.as_ref()? {
+        let mut note = match self.versions.data.as_ref()? {
             Data::Trash(files) if files.is_pending() => format!(
                 "it stays Pending unless node {}, which has not answered, has its files",
                 files.node()
@@ -289,9 +293,21 @@ impl<'a> Step<'a> {
                 format!("{}, as at the deletion of the namespace", versions.join(", "))
             }
             Data::Images(Images::Tag(_)) => "the tag gets its earlier image".to_owned(),
-            Data::Images(Images::Removed) => return None,
+            Data::Images(Images::Removed) | Data::Lacking(_) => return None,
             Data::Images(Images::Gone) => format!("this will fail, as {GONE}"),
-        })
+            Data::Backup(backup) => return Some(backup.note(self.action != Action::Create)),
+            Data::Empty => "without files, since it had none or wanted no backups".to_owned(),
+            Data::Record(note) => note.clone(),
+        };
+        if self.action == Action::Replace {
+            note += "; the new claim is deleted, and undoing the rewind returns its files";
+        }
+        Some(note)
+    }
+
+    /// Whether [`Self::texts`] tell more than the reason does.
+    pub fn has_difference(&self) -> bool {
+        self.action == Action::Update && !matches!(self.versions.data, Some(Data::Record(_)))
     }
 
     /// The YAML before and after an update. The values of Secrets are masked.

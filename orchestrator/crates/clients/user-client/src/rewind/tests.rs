@@ -186,7 +186,7 @@ fn a_claim_in_the_trash_comes_before_its_owner_unbound_and_at_its_last_size() {
     claim["metadata"]["uid"] = "new".into();
     assert_eq!(summary(&objects(claim)), "Create db");
     let empty = json!({"metadata": {"uid": "new"}});
-    assert_eq!(summary(&objects(empty)), "Leave data, Create db");
+    assert_eq!(summary(&objects(empty)), "Replace data, Create db");
 }
 
 #[test]

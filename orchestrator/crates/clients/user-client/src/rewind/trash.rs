@@ -12,7 +12,7 @@ use crate::rewind::step::OWNERS;
 use crate::rewind::text;
 use crate::{Client, Error, JSON};
 
-pub(crate) const SIZE: &str = "/spec/resources/requests/storage";
+const SIZE: &str = "/spec/resources/requests/storage";
 
 /// The files of one deleted claim, as an item of the server's list of the trash.
 pub(crate) struct Files(pub(crate) Value);
@@ -84,7 +84,7 @@ impl Files {
 }
 
 /// Removes all that ties an earlier claim to its volume, its source and its owner.
-pub(crate) fn unbind(claim: &mut Object) {
+pub fn unbind(claim: &mut Object) {
     // The owner does not exist yet: a StatefulSet that came first would make an empty claim.
     for pointer in ["/spec/volumeName", "/spec/dataSource", "/spec/dataSourceRef", OWNERS] {
         claim.remove(pointer);

@@ -45,7 +45,7 @@ pub(crate) fn group(objects: &[Versions]) -> Vec<Workload<'_>> {
             let workload = workloads.entry(top.name()).or_insert_with(|| Workload::new(top));
             if is_past {
                 workload.past_pods.push(pod);
-            } else if !matches!(pod.text("/status/phase"), Some("Succeeded" | "Failed")) {
+            } else if !has_ended(pod) {
                 workload.live_pods.push(LivePod { versions, object: pod });
             }
         }
@@ -86,6 +86,10 @@ pub(crate) fn pod_spec(workload: &Versions) -> Option<&'static str> {
         | "Job" => Some("/spec/template/spec"),
         _ => None,
     }
+}
+
+pub(crate) fn has_ended(pod: &Object) -> bool {
+    matches!(pod.text("/status/phase"), Some("Succeeded" | "Failed"))
 }
 
 pub(crate) fn containers(pod: &Object) -> impl Iterator<Item = &Value> {

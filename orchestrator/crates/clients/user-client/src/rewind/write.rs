@@ -4,15 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use http::Method;
+use jiff::Timestamp;
 use object_model::Object;
 use serde_json::{Value, json};
 
+use crate::rewind::claims::restored_volume_prefix;
 use crate::rewind::past::{CRD, Contents, Data, Versions};
 use crate::rewind::plan::{has_cluster_ip, node_ports};
-use crate::rewind::retained::Retained;
+use crate::rewind::retained::{Retained, VOLUME_NAME};
 use crate::rewind::step::{Action, OWNERS, Step};
 use crate::rewind::trash::Files;
-use crate::rewind::{items, text};
+use crate::rewind::{items, records, replace, text};
 use crate::{Client, Error, JSON, with_query};
 
 const MANAGER: &str = "orchestrator-rewind";
@@ -33,6 +35,7 @@ pub struct Writer<'a> {
     absent: BTreeSet<&'a str>,
     orphans: Vec<Orphan>,
     has_checked_namespace: bool,
+    has_removed_claims: bool,
     warnings: Vec<String>,
 }
 
@@ -64,6 +67,7 @@ impl<'a> Writer<'a> {
             absent,
             orphans: Vec::new(),
             has_checked_namespace: false,
+            has_removed_claims: false,
             warnings: Vec::new(),
         }
     }
@@ -89,8 +93,12 @@ impl<'a> Writer<'a> {
             self.has_checked_namespace = true;
         }
 
-        let written = match (step.action, &versions.data) {
-            (Action::Leave, _) => return Ok(()),
+        let action = match step.action {
+            Action::Replace if self.make_way(versions).await? => Action::Create,
+            action => action,
+        };
+        let written = match (action, &versions.data) {
+            (Action::Leave | Action::Replace | Action::Restore, _) => return Ok(()),
             (_, Some(Data::Images(images))) => return images.restore(self.client, versions).await,
             (Action::Create, Some(Data::Retained(volume))) if !self.contents.may_be_other_team => {
                 self.create_with_volume(step, volume).await?
@@ -101,13 +109,38 @@ impl<'a> Writer<'a> {
                 changed.map_err(|error| self.with_remedy(step, error))?
             }
         };
-        let Some(past) = versions.past.as_ref() else { return Ok(()) };
-        if self.is_dry_run || matches!(step.action, Action::Delete | Action::Restart) {
+        if self.is_dry_run || matches!(action, Action::Delete | Action::Restart) {
             return Ok(());
         }
+        self.complete(step, &written).await
+    }
 
+    /// Removes the live object of an [`Action::Replace`]. Returns whether the earlier one is to be
+    /// created now.
+    async fn make_way(&mut self, versions: &Versions) -> Result<bool, Error> {
+        let Some(live) = &versions.live else { return Ok(false) };
+        if self.is_dry_run {
+            replace::delete(self.client, &versions.path(), live, true).await?;
+            return Ok(false);
+        }
+        if !versions.is_claim() {
+            replace::replace_pod(self.client, versions).await?;
+            return Ok(false);
+        }
+
+        if !self.has_removed_claims {
+            replace::remove_claims(self.client, self.contents).await?;
+            self.has_removed_claims = true;
+        }
+        Ok(true)
+    }
+
+    /// Gives an object that was created or updated its dependents and its earlier managers.
+    async fn complete(&mut self, step: &Step<'_>, written: &Value) -> Result<(), Error> {
+        let versions = step.versions;
+        let Some(past) = versions.past.as_ref() else { return Ok(()) };
         if versions.kind() == "Service" {
-            for port in &node_ports(past.as_value()) - &node_ports(&written) {
+            for port in &node_ports(past.as_value()) - &node_ports(written) {
                 let name = &step.name;
                 self.warnings.push(format!(
                     "{name} could not get its node port {port} back, and has another"
@@ -234,10 +267,17 @@ impl<'a> Writer<'a> {
         }
 
         let Versions { resource, namespace, data, .. } = step.versions;
-        if let Some(Data::Trash(files)) = data
-            && files.is_of_earlier_namespace()
-        {
-            self.hand_over(files, namespace).await?;
+        match (data, &step.versions.past) {
+            (Some(Data::Trash(files)), _) if files.is_of_earlier_namespace() => {
+                self.hand_over(files, namespace).await?;
+            }
+            (Some(Data::Backup(_)), Some(past)) => {
+                // The volume of an earlier rewind may have been retained.
+                let unique = Timestamp::now().as_millisecond();
+                desired.set(VOLUME_NAME, format!("{}{unique:x}", restored_volume_prefix(past)));
+            }
+            (Some(Data::Record(_)), _) => records::stamp(&mut desired, Timestamp::now()),
+            _ => {}
         }
 
         let path = self.query(&resource.path(Some(namespace), None));
@@ -282,8 +322,8 @@ impl<'a> Writer<'a> {
         retained: &Retained,
     ) -> Result<Value, Error> {
         let claim = match &step.versions.live {
-            Some(waiting) => waiting.as_value().clone(),
-            None => self.create(step).await?,
+            Some(waiting) if step.action == Action::Create => waiting.as_value().clone(),
+            _ => self.create(step).await?,
         };
 
         let Some(patch) = retained.handover(&claim["metadata"]["uid"]) else { return Ok(claim) };

@@ -17,8 +17,6 @@ pub struct Explanation {
     /// The object's state, and its findings.
     pub text: String,
     pub findings: Vec<Finding>,
-    /// A container logs errors now.
-    pub logs_errors: bool,
     /// The checks that have passed.
     pub passed: Vec<(Step, String)>,
     /// What the rules cannot judge.

@@ -158,8 +158,8 @@ pub fn explain(pod: &Object, facts: &Facts, now: Timestamp) -> Explanation {
     }
 
     calls::examine(pod, facts, &mut explanation);
-    explanation.logs_errors = facts.logs.iter().any(|log| !log.errors().is_empty());
-    let is_troubled = explanation.logs_errors || explanation.level() >= Level::Doubt;
+    let logs_errors = facts.logs.iter().any(|log| !log.errors().is_empty());
+    let is_troubled = logs_errors || explanation.level() >= Level::Doubt;
     if is_troubled && matches!(stage, Stage::Ready | Stage::Unready) {
         for node in &facts.nodes {
             explanation.extend(reported::of_node(node, "where it runs"));

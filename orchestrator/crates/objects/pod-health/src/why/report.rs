@@ -29,16 +29,14 @@ pub struct Answer {
     pub text: String,
     /// The same for programs.
     pub data: Value,
-    /// There is a fault, a log has errors, or too little could be read. Any other doubt is about a
-    /// setting or a client, which may be as intended.
-    pub has_problems: bool,
+    /// Too little could be read for an all-clear.
+    pub is_incomplete: bool,
 }
 
 #[derive(Default)]
 pub struct Report {
     question: Question,
     level: Level,
-    logs_errors: bool,
     /// The texts that are shown, each with its level.
     parts: Vec<(Level, String)>,
     /// The texts about changes. One with a fault leads the answer, and a guess ends it.
@@ -114,7 +112,6 @@ impl Report {
 
     fn add_steps(&mut self, explanation: &Explanation, is_called: bool) {
         self.level = self.level.max(explanation.level());
-        self.logs_errors |= explanation.logs_errors;
         self.unchecked.extend(explanation.unchecked.iter().cloned());
         if !is_called {
             self.passed.extend(explanation.passed.iter().cloned());
@@ -161,7 +158,6 @@ impl Report {
             let gaps = one_line(&list(gaps));
             paragraphs.push(format!("Details may be missing. Could not read: {gaps}.\n"));
         }
-        let has_problems = level == Level::Fault || self.logs_errors || is_incomplete;
         let data = json!({
             "verdict": level.verdict(),
             "changes": self.changes_data,
@@ -169,7 +165,7 @@ impl Report {
             "unchecked": self.unchecked,
             "unread": gaps,
         });
-        Answer { level, text: paragraphs.join("\n"), data, has_problems }
+        Answer { level, text: paragraphs.join("\n"), data, is_incomplete }
     }
 
     fn verdict(&self) -> Option<String> {

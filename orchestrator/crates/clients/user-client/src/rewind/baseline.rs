@@ -1,0 +1,79 @@
+//! What did not work at the earlier time either. A rewind cannot mend that, so it does not wait for it.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use object_model::Object;
+use pod_health::Facts;
+use pod_health::summary::{Summary, summarize};
+use pod_health::why::Survey;
+
+use crate::rewind::past::{Contents, list};
+use crate::why::{Level, survey_namespace};
+use crate::{Client, Error, JSON, escape};
+
+/// The kinds and names of the objects that had a fault, and of their controllers.
+#[derive(Debug, Default)]
+pub struct Baseline(BTreeSet<(String, String)>);
+
+impl Baseline {
+    #[tasks::boxed]
+    pub async fn read(client: &Client, contents: &Contents) -> Result<Self, Error> {
+        // The faults of an operation of Helm that the rewind has avoided are no excuse.
+        let at = contents.settled.last().map_or(contents.at, |(_, time)| *time);
+        let client = client.with_backups_at(at, contents.from.as_deref());
+        let survey = survey_namespace(&client, &contents.namespace, Some(at)).await?;
+
+        // A survey of the past leaves out the pods.
+        let path = format!("/api/v1/namespaces/{}/pods", escape(&contents.namespace));
+        let pods = list(&client, &path, JSON, Some(at)).await?;
+        let pods: Vec<Object> = pods.into_iter().filter_map(Object::from_value).collect();
+        Ok(Self::of(faulty(&survey).chain(pods.iter().filter(|pod| was_failing(pod, at)))))
+    }
+
+    pub(crate) fn of<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Self {
+        Self(objects.into_iter().flat_map(lineage).collect())
+    }
+
+    /// Whether the object, or its workload, had a fault then.
+    pub fn excuses(&self, object: &Object) -> bool {
+        lineage(object).iter().any(|name| self.0.contains(name))
+    }
+
+    /// Whether the namespace has faults now, and had each of them then.
+    #[tasks::boxed]
+    pub async fn excuses_all(&self, client: &Client, namespace: &str) -> Result<bool, Error> {
+        let survey = survey_namespace(client, namespace, None).await?;
+        let mut faulty = faulty(&survey).peekable();
+        Ok(!survey.is_incomplete && faulty.peek().is_some() && faulty.all(|it| self.excuses(it)))
+    }
+}
+
+fn faulty(survey: &Survey) -> impl Iterator<Item = &Object> {
+    let problems = survey.problems.iter();
+    problems
+        .filter(|problem| problem.findings.iter().any(|finding| finding.level == Level::Fault))
+        .map(|problem| &problem.object)
+}
+
+/// A pod that was merely starting does not count.
+fn was_failing(pod: &Object, at: Timestamp) -> bool {
+    matches!(summarize(pod, &Facts::default(), at), Summary::Failing(_) | Summary::Lost(_))
+}
+
+/// The kinds and names of an object and its controllers. ReplicaSets and Jobs come and go, and are
+/// named after the workload that has made them.
+fn lineage(object: &Object) -> Vec<(String, String)> {
+    let mut names = vec![(object.kind(), object.name())];
+    if let Some(owner) = object.controller() {
+        names.push((owner.kind, owner.name));
+        match (owner.kind, owner.name.rsplit_once('-')) {
+            ("ReplicaSet", Some((name, _))) => names.push(("Deployment", name)),
+            ("Job", Some((name, minute))) if minute.parse::<u64>().is_ok() => {
+                names.push(("CronJob", name));
+            }
+            _ => {}
+        }
+    }
+    names.into_iter().map(|(kind, name)| (kind.to_owned(), name.to_owned())).collect()
+}
