@@ -4,15 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _};
 
-use bucket::Location;
+use bucket::{Listed, Location};
 
 use crate::restic::encoding::Id;
 
 pub(crate) const CONFIG: &str = "config";
-/// The folders that are listed concurrently. Packs are spread over 256 of them.
-const LISTINGS_AT_ONCE: usize = 8;
 
 /// The kinds of files, each in a folder of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +59,8 @@ pub(crate) struct Files {
     pub(crate) is_read_only: bool,
     #[cfg(test)]
     pub(crate) faults: std::sync::Arc<crate::restic::tests::Faults>,
+    #[cfg(test)]
+    pub(crate) refuses_deletions: bool,
 }
 
 impl Files {
@@ -71,6 +70,8 @@ impl Files {
             is_read_only: false,
             #[cfg(test)]
             faults: Default::default(),
+            #[cfg(test)]
+            refuses_deletions: false,
         }
     }
 
@@ -100,6 +101,10 @@ impl Files {
 
     pub(crate) async fn delete(&self, path: &str) -> anyhow::Result<()> {
         self.ensure_writable()?;
+        #[cfg(test)]
+        if self.refuses_deletions {
+            return Err(std::io::Error::from(std::io::ErrorKind::PermissionDenied).into());
+        }
         self.location.delete(path).await
     }
 
@@ -130,17 +135,20 @@ impl Files {
 
     /// The files of a kind, with their sizes.
     pub(crate) async fn list(&self, kind: FileType) -> anyhow::Result<BTreeMap<Id, u64>> {
-        let top = self.location.below(kind.folder());
-        let folders = match kind {
-            FileType::Pack => top.folders().await?.iter().map(|name| top.below(name)).collect(),
-            _ => vec![top],
+        let files = self.location.below(kind.folder()).list_all().await?.into_iter();
+        let parse = |file: Listed| {
+            // A file in another folder than its name demands cannot be read.
+            let id = Id::parse(file.name.rsplit('/').next()?)?;
+            let is_in_place = kind.path(id) == format!("{}/{}", kind.folder(), file.name);
+            is_in_place.then_some((id, file.size))
         };
+        Ok(files.filter_map(parse).collect())
+    }
 
-        let listings = futures_util::stream::iter(folders)
-            .map(|folder: Location| async move { folder.list().await })
-            .buffer_unordered(LISTINGS_AT_ONCE);
-        let listings: Vec<_> = listings.try_collect().await?;
-        let files = listings.into_iter().flatten();
-        Ok(files.filter_map(|file| Some((Id::parse(&file.name)?, file.size))).collect())
+    /// The ids that name the files in `folder`, in the order in which those were written.
+    pub(crate) async fn oldest_first(&self, folder: &str) -> anyhow::Result<Vec<Id>> {
+        let mut files = self.location.below(folder).list().await?;
+        files.sort_by_key(|file| file.created);
+        Ok(files.iter().filter_map(|file| Id::parse(&file.name)).collect())
     }
 }

@@ -12,6 +12,9 @@
 //! Wall clocks can be wrong, so a live lock may look stale to another process. That process deletes
 //! the lock's file before it goes on, and the holder looks for its file before each step that
 //! cannot be undone ([`Lock::confirm`]).
+//!
+//! A bucket may refuse deletions. There a file of the same name in `unlocked/`, which restic does
+//! not know, stands for the deletion of a lock until the bucket allows it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,6 +33,10 @@ use crate::restic::encoding::{Id, Time};
 use crate::restic::files::{Damaged, FileType};
 
 const USERNAME: &str = "orchestrator";
+/// The folder that names the locks which have ended, but could not be deleted.
+const UNLOCKED: &str = "unlocked";
+/// The most such locks that are deleted when one is taken.
+const SWEPT_MAX: usize = 16;
 const RENEWAL: Duration = Duration::from_mins(5);
 /// The age of its lock at which a holder stops working.
 const VALID_FOR: Duration = Duration::from_mins(20);
@@ -178,7 +185,7 @@ impl Lock {
     pub(crate) async fn release(mut self) {
         self.renewal.shutdown().await;
         let Some((id, _)) = self.current.lock().take() else { return };
-        if let Err(error) = self.repository.files.delete(&FileType::Lock.path(id)).await {
+        if let Err(error) = remove(&self.repository, id).await {
             logging::debug!("a lock is left to expire: {error:#}");
         }
     }
@@ -195,12 +202,12 @@ impl Repository {
     /// itself stay.
     #[tasks::boxed]
     pub async fn break_prune_locks(&self) -> anyhow::Result<()> {
-        for id in self.files.list(FileType::Lock).await?.into_keys() {
+        for id in list(self).await? {
             let lock = self.load_json::<LockFile>(FileType::Lock, id).await.ok().flatten();
             if lock
                 .is_some_and(|lock| lock.exclusive && lock.username == USERNAME && lock.token != 0)
             {
-                self.files.delete(&FileType::Lock.path(id)).await?;
+                remove(self, id).await?;
             }
         }
         Ok(())
@@ -212,7 +219,47 @@ fn is_recent(written: Instant) -> bool {
 }
 
 async fn exists(repository: &Repository, id: Id) -> anyhow::Result<bool> {
-    Ok(repository.files.get(&FileType::Lock.path(id)).await?.is_some())
+    // In this order, since `list` deletes the lock before its mark.
+    let files = &repository.files;
+    Ok(files.get(&format!("{UNLOCKED}/{id}")).await?.is_none()
+        && files.get(&FileType::Lock.path(id)).await?.is_some())
+}
+
+/// Deletes a lock, or marks it as ended if the deletion is refused.
+async fn remove(repository: &Repository, id: Id) -> anyhow::Result<()> {
+    let files = &repository.files;
+    match files.delete(&FileType::Lock.path(id)).await {
+        Err(error) if bucket::is_refusal(&error) => {
+            files.put(&format!("{UNLOCKED}/{id}"), "\n".into()).await.map_err(|_| error)
+        }
+        deleted => deleted,
+    }
+}
+
+/// The locks that have not ended. It deletes some of the others, as far as the bucket allows.
+async fn list(repository: &Repository) -> anyhow::Result<Vec<Id>> {
+    let files = &repository.files;
+    let mut locks = files.list(FileType::Lock).await?;
+    // As a rule there is only the caller's own, and a read costs less than a listing.
+    if let [only] = locks.keys().copied().collect::<Vec<_>>()[..]
+        && exists(repository, only).await?
+    {
+        return Ok(vec![only]);
+    }
+
+    let ended = files.oldest_first(UNLOCKED).await?;
+    for id in &ended {
+        locks.remove(id);
+    }
+
+    for id in ended.into_iter().take(SWEPT_MAX) {
+        if files.delete(&FileType::Lock.path(id)).await.is_err()
+            || files.delete(&format!("{UNLOCKED}/{id}")).await.is_err()
+        {
+            break;
+        }
+    }
+    Ok(locks.into_keys().collect())
 }
 
 /// Replaces the lock's file with a newer one at each interval, until the lock has expired.
@@ -236,7 +283,7 @@ async fn renew(
         } else {
             new
         };
-        let _ = repository.files.delete(&FileType::Lock.path(obsolete)).await;
+        let _ = remove(&repository, obsolete).await;
     }
 }
 
@@ -245,7 +292,7 @@ async fn ensure_no_conflict(repository: &Repository, own: &LockFile) -> anyhow::
     // A lock that vanishes after the listing may have been renewed under another name.
     for _ in 0..5 {
         let mut has_changed = false;
-        for id in repository.files.list(FileType::Lock).await?.into_keys() {
+        for id in list(repository).await? {
             let other = match repository.load_json::<LockFile>(FileType::Lock, id).await {
                 Ok(Some(other)) => other,
                 Ok(None) => {
@@ -261,7 +308,7 @@ async fn ensure_no_conflict(repository: &Repository, own: &LockFile) -> anyhow::
             let age =
                 if conflicts { other.age(id, own.time.0, Instant::now()) } else { Duration::ZERO };
             if other.is_stale(own, age) {
-                let deleted = repository.files.delete(&FileType::Lock.path(id)).await;
+                let deleted = remove(repository, id).await;
                 // Its holder may be alive: it must find the file gone, and may have just renewed it.
                 if conflicts {
                     deleted?;
@@ -299,6 +346,32 @@ mod tests {
 
         HELD.lock().push(own.token);
         assert!(!is_stale(own.clone(), 100_000), "only the clock has stepped");
+    }
+
+    #[tokio::test]
+    async fn locks_end_and_are_broken_where_nothing_can_be_deleted() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let location = bucket::Location::folder(dir.path());
+        let mut repository = Repository::open_or_create(location, "password").await?;
+        repository.files.refuses_deletions = true;
+
+        // A prune that has ended, and one that is cut off.
+        Lock::acquire(&repository, true).await?.release().await;
+        let cut_off = Lock::acquire(&repository, true).await?;
+        assert!(Lock::acquire(&repository, false).await.is_err_and(|error| error.is::<Locked>()));
+
+        repository.break_prune_locks().await?;
+        cut_off.confirm().await.expect_err("it is broken");
+        let backup = Lock::acquire(&repository, false).await?;
+        backup.confirm().await?;
+        backup.release().await;
+
+        repository.files.refuses_deletions = false;
+        Lock::acquire(&repository, true).await?.release().await;
+        for folder in ["locks", UNLOCKED] {
+            assert_eq!(std::fs::read_dir(dir.path().join(folder))?.count(), 0, "{folder}");
+        }
+        Ok(())
     }
 
     #[test]
