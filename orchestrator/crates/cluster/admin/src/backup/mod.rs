@@ -7,7 +7,7 @@
 //! | `save`, `list`, `contents` | `snapshot save` and `ls`; what a snapshot holds |
 //! | `volume_commands` | the sub-commands of `volume` that work on the backups |
 //! | `restore`, `verify`, `check` | those commands, and `up --restore-from` |
-//! | `timelines`, `source`, `changes` | find and check what a moment is restored from |
+//! | `timelines`, `source`, `changes`, `whole` | find and check what a moment is restored from |
 //! | `stage` | prepares a data directory from it, which [`host::swap`] puts in place |
 //! | `lost`, `inherit`, `restored_volumes`, `settings` | what becomes of machines, catalog, volumes and the files outside it |
 //! | `reset` | restores from the master's own store |
@@ -29,6 +29,7 @@ mod changes;
 mod stage;
 mod lost;
 mod inherit;
+mod whole;
 mod wireguard;
 mod restored_volumes;
 mod settings;

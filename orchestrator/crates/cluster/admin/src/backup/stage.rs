@@ -38,6 +38,7 @@ use crate::backup::lost;
 use crate::backup::restored_volumes::Volumes;
 use crate::backup::settings::{self, Setting};
 use crate::backup::source::{Folder, Snapshot, Source};
+use crate::backup::whole::{self, Chosen};
 use crate::backup::wireguard;
 use crate::datastore::maintenance;
 use crate::datastore::member_file::{MemberFile, MemberState};
@@ -95,6 +96,8 @@ pub(crate) struct Staged {
     pub(crate) notes: Vec<String>,
     pub(crate) settings: Vec<Setting>,
     pub(crate) volumes: Volumes,
+    /// A line for each volume whose newest backup cannot be restored.
+    pub(crate) passed_over: Vec<String>,
     /// The restored cluster's backup settings.
     pub(crate) backup_settings: Values,
 }
@@ -153,7 +156,9 @@ impl Destination<'_> {
             let notes = Box::pin(stage.complete(store)).await?;
 
             let entries = Box::pin(inherit(store, source, &self.backup_settings)).await?;
-            let versions = cutoff.versions(entries.as_deref().unwrap_or_default());
+            let listed = entries.as_deref().unwrap_or_default();
+            let Chosen { versions, passed_over } =
+                Box::pin(whole::choose(store, &source.volumes, &cutoff, listed)).await?;
             let volumes = Volumes::record(
                 Restored { moment, versions },
                 entries,
@@ -161,9 +166,10 @@ impl Destination<'_> {
                 &source.volumes,
                 self.dir,
             );
-            Ok((notes, Box::pin(volumes).await?, backup_state::settings::read(store).await?.0))
+            let volumes = Box::pin(volumes).await?;
+            Ok((notes, volumes, passed_over, backup_state::settings::read(store).await?.0))
         });
-        let (mut notes, volumes, backup_settings) = Box::pin(inspected).await?;
+        let (mut notes, volumes, passed_over, backup_settings) = Box::pin(inspected).await?;
 
         if source.timelines.catalogs.len() > 1 {
             notes.extend(
@@ -171,6 +177,7 @@ impl Destination<'_> {
             );
         }
         notes.extend(volumes.notes(matches!(self.machines, Machines::Lost { .. })).await);
+        notes.extend(passed_over.iter().map(|text| format!("warning: {text}")));
 
         let (moment, settings) = match (&source.snapshot.manifest, time) {
             (Some(manifest), Some(time)) => (
@@ -179,7 +186,7 @@ impl Destination<'_> {
             ),
             _ => (format!("the store at revision {revision}"), Vec::new()),
         };
-        Ok(Staged { moment, notes, settings, volumes, backup_settings })
+        Ok(Staged { moment, notes, settings, volumes, passed_over, backup_settings })
     }
 
     /// Unpacks the snapshot, and makes the new store from it or from the changes.

@@ -117,6 +117,14 @@ async fn verify(source: &mut Source, trial: &Path, running: &Facts) -> anyhow::R
             advice::command!("snapshot save")
         ));
     }
+    // A copy may have missed a newest version. The running cluster's own place must have them all.
+    for text in &staged.passed_over {
+        if running.volumes.is_empty() {
+            line("warning", "volume", text)?;
+        } else {
+            failures.push(text.clone());
+        }
+    }
     for (subject, verdict) in Box::pin(staged.volumes.verify()).await? {
         match verdict {
             Verdict::Ok(text) => line("ok", subject, &text)?,
