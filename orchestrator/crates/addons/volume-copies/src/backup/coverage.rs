@@ -327,9 +327,8 @@ impl Coverage<'_> {
     /// The entry's time, unless more running time has passed than that allows: a wrong clock must not
     /// make a version look fresh.
     fn time_of(&self, entry: &Entry) -> Timestamp {
-        // Ages advance in steps of a heartbeat.
-        let passed =
-            self.running_time(|_| entry.age).saturating_sub(2 * catalog::HEARTBEAT_INTERVAL);
+        // Ages advance in steps of a tick.
+        let passed = self.running_time(|_| entry.age).saturating_sub(2 * catalog::TICK_INTERVAL);
         entry.time.min(self.now.checked_sub(passed).unwrap_or(Timestamp::MIN))
     }
 

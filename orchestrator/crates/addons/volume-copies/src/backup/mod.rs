@@ -12,7 +12,7 @@
 //! |---|---|
 //! | [`volume`], [`images`] | what is backed up |
 //! | `place`, `keys` | where the repositories are, and their passwords |
-//! | `open`, `unlisted` | opens the timeline; takes over the backups of version 0.2.0 |
+//! | `open`, `beat`, `unlisted` | opens the timeline; keeps it alive; takes over the backups of version 0.2.0 |
 //! | `facts`, [`coverage`], `gauges` | what is saved, for `status` and the metrics |
 //! | `plan`, `scheduler`, `save` | decides what is due, and saves it |
 //! | `prune`, `audit` | deletes what has expired; notices what has vanished |
@@ -25,6 +25,7 @@ mod place;
 mod keys;
 mod lock;
 mod open;
+mod beat;
 mod unlisted;
 mod facts;
 pub mod coverage;

@@ -1,21 +1,15 @@
-//! Opens the cluster's timeline in a place, and keeps its heartbeat going.
+//! Opens the cluster's timeline in a place.
 
 use std::io;
 use std::path::Path;
-use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
 
 use api::Key;
 use api::kinds::NAMESPACE;
-use backup_state::catalog::{
-    self, Catalog, HEARTBEAT_INTERVAL, Heartbeat, Mirror, RestoredFrom, Stored,
-};
-use backup_state::settings;
-use base::backoff::Backoff;
+use backup_state::catalog::{self, Catalog, Heartbeat, Mirror, RestoredFrom, Stored};
 use bucket::Location;
 use bucket::encryption::is_passphrase_error;
 
@@ -23,9 +17,6 @@ use crate::backup::lock::{Lock, Subject};
 use crate::backup::{Backups, Protection, Refused, Report, keys, unlisted};
 
 const FILE: &str = "backup-place.json";
-/// A heartbeat that takes longer is reported as a failure.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
-const RETRY_MIN: Duration = Duration::from_secs(1);
 
 /// What a master has last seen of its backup place. It is in the data directory, and in no snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,17 +58,9 @@ impl Backups {
     #[tasks::boxed]
     pub async fn open(&self) -> anyhow::Result<Catalog> {
         let known = KnownPlace::read(&self.data_dir)?;
-        let store = self.registry.store();
-        // Every snapshot from now on must hold the secret.
-        keys::secret(store).await?;
-
-        let mirror = Mirror::new(&self.place.location, self.place.writing_passphrase()?);
-        let stored = Stored::new(store, &self.identify(&mirror).await?);
-        if self.place.protection == Protection::Everything {
-            self.place.writable_repositories(store).await?;
-        }
-
+        let (stored, mirror) = self.reach().await?;
         if stored.heartbeat().await?.is_none() {
+            let store = self.registry.store();
             let lock = Lock::acquire(store, &stored.place_id, Subject::Beginning).await?;
             let begun = self.begin(&stored).await;
             lock.release().await;
@@ -121,57 +104,22 @@ impl Backups {
         self.open_for_command().await?.advance(&|next| next.overtaken_by = None).await.map(drop)
     }
 
-    /// Writes heartbeats, and passes the timeline or the failure to `observe` after each attempt.
-    #[tasks::boxed]
-    pub async fn beat(&self, observe: &(dyn Fn(anyhow::Result<Catalog>) + Sync)) -> ! {
-        let mut backoff = Backoff::new(RETRY_MIN, HEARTBEAT_INTERVAL);
-        let mut last_age = None;
-        loop {
-            // A slow attempt is reported, but goes on: it may be copying a large catalog.
-            let mut attempt = Box::pin(self.beat_once(&mut last_age));
-            let result = loop {
-                match timeout(ANSWER_MAX, &mut attempt).await {
-                    Ok(result) => break result,
-                    Err(_) => {
-                        observe(Err(anyhow!("{} answers slowly or not at all", self.place.url())))
-                    }
-                }
-            };
+    /// The catalog of the place, once this master has reached it and may write there.
+    pub(super) async fn reach(&self) -> anyhow::Result<(Stored, Mirror)> {
+        // Every snapshot from now on must hold the secret.
+        let store = self.registry.store();
+        keys::secret(store).await?;
 
-            let pause = if result.is_ok() {
-                backoff.reset();
-                HEARTBEAT_INTERVAL
-            } else {
-                backoff.next_exact()
-            };
-            observe(result);
-            sleep(pause).await;
+        let mirror = Mirror::new(&self.place.location, self.place.writing_passphrase()?);
+        let stored = Stored::new(store, &self.identify(&mirror).await?);
+        if self.place.protection == Protection::Everything {
+            self.place.writable_repositories(store).await?;
         }
-    }
-
-    /// Writes one heartbeat. `last_age` is the timeline's age at this master's previous heartbeat,
-    /// and when that was.
-    async fn beat_once(&self, last_age: &mut Option<(u64, Instant)>) -> anyhow::Result<Catalog> {
-        // An outage does not count as running time, nor does a suspended machine.
-        let age = last_age
-            .take()
-            .map_or(0, |(age, then)| age + then.elapsed().min(2 * HEARTBEAT_INTERVAL).as_secs());
-        let catalog = self.open().await?;
-        self.remember(&catalog)?;
-
-        // The maximum keeps several masters from counting the same seconds twice.
-        let settings = settings::read(self.registry.store()).await?.0;
-        let update = |next: &mut Heartbeat| {
-            next.age = next.age.max(age);
-            next.settings.clone_from(&settings);
-        };
-        let (heartbeat, _) = catalog.advance(&update).await?;
-        *last_age = Some((heartbeat.age, Instant::now()));
-        Ok(catalog)
+        Ok((stored, mirror))
     }
 
     /// Records the place and the timeline as the [`KnownPlace`], if they have changed.
-    fn remember(&self, catalog: &Catalog) -> anyhow::Result<()> {
+    pub(super) fn remember(&self, catalog: &Catalog) -> anyhow::Result<()> {
         let known = KnownPlace {
             url: self.place.url(),
             place_id: catalog.stored.place_id.clone(),

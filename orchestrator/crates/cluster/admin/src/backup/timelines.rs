@@ -6,11 +6,11 @@
 //! one leaves a choice to the operator. Backups of version 0.2.0 have no catalog.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use jiff::SignedDuration;
 
-use backup_state::catalog::{Heartbeat, Positions, Snapshot};
+use backup_state::catalog::{HEARTBEAT_INTERVAL, Heartbeat, Positions, Snapshot};
 use bucket::Listed;
 use store::backup::{Timeline, Window};
 use volume_copies::backup::Place;
@@ -21,7 +21,7 @@ use crate::backup::source;
 /// The name by which an operator chooses the snapshots that no catalog lists.
 const UNLISTED: &str = "unlisted";
 /// A snapshot may be this much newer than the last heartbeat of the cluster that was about to list it.
-const LISTING_DELAY_MAX: SignedDuration = SignedDuration::from_mins(1);
+const LISTING_DELAY_MAX: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_mins(1));
 
 /// All timelines of a place.
 #[derive(Default)]
@@ -54,12 +54,29 @@ impl Timelines {
         all.changes.retain(|it| !it.windows.is_empty() || !it.problems.is_empty());
 
         for name in mirror.timelines().await? {
-            let Some(position) = mirror.heartbeat_sequences(&name).await?.pop() else { continue };
+            let Some(position) = mirror.position(&name).await? else { continue };
+            let has_heartbeats = !mirror.heartbeat_sequences(&name).await?.is_empty();
+            let found = match mirror.find_heartbeat(&name).await {
+                // It was cut short while it wrote its inherited entries.
+                Ok(None) if !has_heartbeats => continue,
+                Ok(None) => Err(anyhow!("the heartbeats of {name} in {} are damaged", place.url())),
+                Ok(Some(heartbeat)) => Ok(heartbeat),
+                Err(error) => Err(error),
+            };
+
             all.listed.extend(mirror.data_ids(&name).await?);
-            match mirror.heartbeat(&name).await {
+            match found {
                 Ok(heartbeat) => all.catalogs.push(heartbeat),
                 Err(error) => all.unreadable.push((name, position, format!("{error:#}"))),
             }
+        }
+
+        // Without its heartbeats, a timeline of version 0.3.0 does not name its changes.
+        if let [only] = &mut all.catalogs[..]
+            && only.token.is_empty()
+            && all.unreadable.is_empty()
+        {
+            only.changes = all.changes.iter().map(|changes| changes.name.clone()).collect();
         }
 
         all.unlisted = source::snapshots(&place.location).await?;
@@ -153,7 +170,7 @@ impl Timelines {
                 None if supersedes.is_empty() => format!("a cluster created at {founded:.0}"),
                 None => "restored from an earlier backup".to_owned(),
                 Some(parent) if supersedes.is_empty() => format!("a copy of {parent}"),
-                Some(parent) => format!("restored from {parent}"),
+                Some(parent) => format!("goes on from {parent}"),
             };
             text += &format!("\n  {timeline}: last heartbeat at {time:.0}; {origin}");
             text.extend(changes.iter().map(|name| format!("; changes in store/{name}")));
@@ -221,7 +238,10 @@ impl Timelines {
             Some(then) => others.all(|file| file.created.as_second().unsigned_abs() <= *then),
             None => others.all(|file| {
                 file.created >= catalog.founded
-                    && file.created.duration_since(catalog.time) < LISTING_DELAY_MAX
+                    && !catalog
+                        .time
+                        .checked_add(LISTING_DELAY_MAX)
+                        .is_ok_and(|it| file.created >= it)
             }),
         }
     }
@@ -324,7 +344,7 @@ mod tests {
         for (supersedes, saved_at, is_certain, why) in [
             (&[][..], -1, false, "it is older than the cluster"),
             (&[], 1, true, "the cluster was upgraded"),
-            (&[], 99, false, "the cluster was downgraded"),
+            (&[], 400, false, "the cluster was downgraded"),
             (&drill, 5, true, "a recovery"),
             (&drill, 6, false, "a drill"),
         ] {

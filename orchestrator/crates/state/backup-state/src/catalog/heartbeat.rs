@@ -6,10 +6,15 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::Entry;
 use crate::settings::Values;
 
-/// The time between the heartbeats of an idle cluster.
-pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// The running time between the heartbeats of an idle cluster, whatever the number of its masters.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_mins(5);
+/// The time between two [ticks](super::Catalog::tick), and so the step of [`Heartbeat::age`].
+pub const TICK_INTERVAL: Duration = Duration::from_secs(10);
+/// The running time by which two copies of a cluster differ when one merely starts after the other.
+pub const HEAD_START_MAX: Duration = Duration::from_mins(1);
 /// The format of heartbeats and entries that this version reads and writes.
 pub(super) const FORMAT: u32 = 1;
 
@@ -79,6 +84,42 @@ impl Heartbeat {
             jiff::civil::DateTime::strptime("%Y%m%dT%H%M%SZ", self.timeline.split_once('-')?.0);
         let time = jiff::tz::TimeZone::UTC.to_timestamp(time.ok()?).ok()?;
         time.checked_add(Duration::from_secs(1)).ok()
+    }
+
+    /// Whether the two differ in more than the passing of time.
+    pub(super) fn has_news_for(&self, earlier: &Self) -> bool {
+        let Self { sequence, time, age, .. } = *self;
+        *self != Self { sequence, time, age, token: self.token.clone(), ..earlier.clone() }
+    }
+
+    /// Stands in for the lost heartbeats of `timeline`, from its last milestone and its entries.
+    /// Returns `None` if the timeline has never begun: inherited entries are written before that.
+    pub(super) fn rebuild(
+        timeline: &str,
+        milestone: Option<Self>,
+        entries: &[Entry],
+    ) -> Option<Self> {
+        let is_own = |entry: &&Entry| entry.timeline == timeline;
+        let mut heartbeat = match milestone {
+            Some(milestone) => milestone,
+            // Version 0.3.0 has written no milestones.
+            None => Self {
+                format: FORMAT,
+                timeline: timeline.to_owned(),
+                began_at_age: entries.iter().find(is_own)?.age,
+                founded: entries.iter().map(|entry| entry.time).min()?,
+                parent: entries.iter().rfind(|it| !is_own(it)).map(|it| it.timeline.clone()),
+                ..Self::default()
+            },
+        };
+
+        if let Some(last) = entries.last().filter(|last| last.sequence > heartbeat.sequence) {
+            heartbeat.sequence = last.sequence;
+            heartbeat.time = last.time;
+            heartbeat.age = heartbeat.age.max(last.age);
+        }
+        heartbeat.has_snapshot = super::snapshots(entries).iter().any(|(it, _)| is_own(it));
+        Some(heartbeat)
     }
 
     /// The running time that has passed since the timeline had this age.

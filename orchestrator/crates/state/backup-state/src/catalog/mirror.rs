@@ -1,4 +1,15 @@
 //! The copies of the catalogs in a backup place, which a restore reads when the store is lost.
+//!
+//! | below `timelines/` | holds | is deleted |
+//! |---|---|---|
+//! | `place-id` | a random id | never |
+//! | `NAME/heartbeats/SEQUENCE` | the proof of who owns the timeline | soon, oldest first |
+//! | `NAME/milestones/SEQUENCE` | a copy of each heartbeat that had news for a restore | never |
+//! | `NAME/catalog/SEQUENCE-ID` | an entry | with its data |
+//! | `NAME.superseded-at-SEQUENCE` | a restored cluster's question whether `NAME` still runs | never |
+//!
+//! Each name is written once, and no write waits for a deletion, so the bucket may refuse both
+//! overwrites and deletions. A restore can do without the heartbeats, which a slow copy misses.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,7 +20,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::heartbeat::FORMAT;
-use super::{Entry, Heartbeat, token};
+use super::{Entry, Heartbeat, Positions, token};
 use bucket::Location;
 use bucket::encryption::{self, Passphrase};
 
@@ -17,8 +28,10 @@ use bucket::encryption::{self, Passphrase};
 pub const TIMELINES: &str = "timelines";
 /// Holds a random id. It is never encrypted, as clusters with other passphrases share it.
 const ID_FILE: &str = "place-id";
-/// Earlier heartbeats that stay, for a reader that has listed them or finds the last one damaged.
-const HEARTBEATS_KEPT: usize = 3;
+/// The heartbeats that a sweep leaves, and the number between two sweeps.
+const HEARTBEATS_KEPT: usize = 16;
+/// The most heartbeats that one sweep deletes. Many are left when a bucket's lock has just ended.
+const SWEPT_MAX: usize = 4 * HEARTBEATS_KEPT;
 const READS_AT_ONCE: usize = 16;
 
 /// The timelines in one place. Cheap to clone.
@@ -69,22 +82,36 @@ impl Mirror {
     /// The sequence numbers of a timeline's last few heartbeats, ascending.
     #[tasks::boxed]
     pub async fn heartbeat_sequences(&self, timeline: &str) -> anyhow::Result<Vec<u64>> {
-        let files = self.heartbeats(timeline).list().await?;
-        Ok(files.iter().filter_map(|file| file.name.parse().ok()).collect())
+        sequences(&self.heartbeats(timeline)).await
     }
 
     /// The newest heartbeat of a timeline that can be read.
     #[tasks::boxed]
     pub async fn heartbeat(&self, timeline: &str) -> anyhow::Result<Heartbeat> {
-        // A busy writer may delete all that were listed before one is read.
-        for _ in 0..3 {
-            for sequence in self.heartbeat_sequences(timeline).await?.into_iter().rev() {
-                if let Some(heartbeat) = self.heartbeat_at(timeline, sequence).await? {
-                    return Ok(heartbeat);
-                }
-            }
+        self.find_heartbeat(timeline).await?.with_context(|| {
+            format!("the files in {} are missing or damaged", self.heartbeats(timeline).url(""))
+        })
+    }
+
+    /// The newest heartbeat of a timeline that can be read, or else one that is rebuilt from its
+    /// other files. Returns `None` if none of them shows that the timeline has begun.
+    #[tasks::boxed]
+    pub async fn find_heartbeat(&self, timeline: &str) -> anyhow::Result<Option<Heartbeat>> {
+        if let Some(heartbeat) = self.last_heartbeat(timeline).await? {
+            return Ok(Some(heartbeat));
         }
-        bail!("the files in {} are damaged", self.heartbeats(timeline).url(""))
+        let milestone = newest(&self.milestones(timeline)).await?;
+        Ok(Heartbeat::rebuild(timeline, milestone, &self.entries(timeline).await?))
+    }
+
+    /// The highest sequence number in the names of a timeline's files. It needs no passphrase.
+    #[tasks::boxed]
+    pub async fn position(&self, timeline: &str) -> anyhow::Result<Option<u64>> {
+        if let Some(last) = self.heartbeat_sequences(timeline).await?.pop() {
+            return Ok(Some(last));
+        }
+        let milestone = sequences(&self.milestones(timeline)).await?.pop();
+        Ok(milestone.max(self.last_entry_sequence(timeline).await?))
     }
 
     /// All entries of a timeline, by sequence number.
@@ -106,29 +133,72 @@ impl Mirror {
         timeline: &str,
         sequence: u64,
     ) -> anyhow::Result<Option<Heartbeat>> {
-        let folder = self.heartbeats(timeline);
-        match read::<Heartbeat>(&folder, &format!("{sequence:020}")).await {
-            Ok(Some(heartbeat)) if heartbeat.format > FORMAT => {
-                bail!("a later version of orchestrator has written {}", folder.url(""))
-            }
-            Err(error) if is_damage(&error) => Ok(None),
-            heartbeat => heartbeat,
+        read_heartbeat(&self.heartbeats(timeline), sequence).await
+    }
+
+    /// The newest of the heartbeats that can be read.
+    pub(super) async fn last_heartbeat(&self, timeline: &str) -> anyhow::Result<Option<Heartbeat>> {
+        newest(&self.heartbeats(timeline)).await
+    }
+
+    /// Whether a heartbeat has a file, be it damaged.
+    pub(super) async fn has_heartbeat(
+        &self,
+        timeline: &str,
+        sequence: u64,
+    ) -> anyhow::Result<bool> {
+        match self.heartbeats(timeline).get(&file_name(sequence)).await {
+            Err(error) if is_damage(&error) => Ok(true),
+            file => Ok(file?.is_some()),
         }
     }
 
     /// Returns false if a heartbeat with this sequence number exists.
     pub(super) async fn create_heartbeat(&self, heartbeat: &Heartbeat) -> anyhow::Result<bool> {
         let folder = self.heartbeats(&heartbeat.timeline);
-        folder.create(&format!("{:020}", heartbeat.sequence), encode(heartbeat)?.into()).await
+        folder.create(&file_name(heartbeat.sequence), encode(heartbeat)?.into()).await
     }
 
-    pub(super) async fn delete_old_heartbeats(&self, timeline: &str, sequences: &[u64]) {
-        for sequence in sequences.iter().rev().skip(HEARTBEATS_KEPT) {
-            // The next heartbeat tries again.
-            if self.heartbeats(timeline).delete(&format!("{sequence:020}")).await.is_err() {
-                return;
+    /// Deletes old heartbeats if it is the turn of `last`. It goes from the oldest, and stops at the
+    /// first failure: a gap would make an older copy of the cluster take its heartbeat for the last.
+    pub(super) async fn sweep_heartbeats(&self, last: &Heartbeat) -> anyhow::Result<()> {
+        if !last.sequence.is_multiple_of(HEARTBEATS_KEPT as u64) {
+            return Ok(());
+        }
+
+        let folder = self.heartbeats(&last.timeline);
+        let all = sequences(&folder).await?;
+        for sequence in &all[..all.len().saturating_sub(HEARTBEATS_KEPT).min(SWEPT_MAX)] {
+            folder.delete(&file_name(*sequence)).await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps a published heartbeat as a milestone, if it has news for the last one.
+    pub(super) async fn keep_milestone(&self, heartbeat: &Heartbeat) -> anyhow::Result<()> {
+        let folder = self.milestones(&heartbeat.timeline);
+        let is_outdated =
+            |last: Heartbeat| last.sequence < heartbeat.sequence && heartbeat.has_news_for(&last);
+        if newest(&folder).await?.is_none_or(is_outdated) {
+            folder.create(&file_name(heartbeat.sequence), encode(heartbeat)?.into()).await?;
+        }
+        Ok(())
+    }
+
+    /// Tells the timelines here that a restored cluster takes them to have ended at `positions`.
+    pub(super) async fn mark_superseded(&self, positions: &Positions) -> anyhow::Result<()> {
+        for timeline in self.timelines().await? {
+            if let Some(position) = positions.get(&timeline) {
+                self.root.create(&superseded_name(&timeline, *position), "\n".into()).await?;
             }
         }
+        Ok(())
+    }
+
+    /// Whether a restored cluster takes this heartbeat for the last of its timeline.
+    pub(super) async fn is_superseded(&self, heartbeat: &Heartbeat) -> anyhow::Result<bool> {
+        let name = superseded_name(&heartbeat.timeline, heartbeat.sequence);
+        Ok(self.root.get(&name).await?.is_some())
     }
 
     pub(super) async fn entry_names(&self, timeline: &str) -> anyhow::Result<BTreeSet<String>> {
@@ -162,7 +232,7 @@ impl Mirror {
     }
 
     pub(super) async fn put_entry(&self, timeline: &str, entry: &Entry) -> anyhow::Result<()> {
-        self.catalog(timeline).put(&entry.file_name(), encode(entry)?.into()).await
+        self.catalog(timeline).create(&entry.file_name(), encode(entry)?.into()).await.map(drop)
     }
 
     pub(super) async fn delete_entry(&self, timeline: &str, entry: &Entry) -> anyhow::Result<()> {
@@ -186,8 +256,46 @@ impl Mirror {
         self.root.below(timeline).below("heartbeats").encrypted(self.passphrase.clone())
     }
 
+    fn milestones(&self, timeline: &str) -> Location {
+        self.root.below(timeline).below("milestones").encrypted(self.passphrase.clone())
+    }
+
     fn catalog(&self, timeline: &str) -> Location {
         self.root.below(timeline).below("catalog").encrypted(self.passphrase.clone())
+    }
+}
+
+fn file_name(sequence: u64) -> String {
+    format!("{sequence:020}")
+}
+
+fn superseded_name(timeline: &str, sequence: u64) -> String {
+    format!("{timeline}.superseded-at-{sequence}")
+}
+
+/// The sequence numbers in a folder of heartbeats or milestones, ascending.
+async fn sequences(folder: &Location) -> anyhow::Result<Vec<u64>> {
+    Ok(folder.list().await?.iter().filter_map(|file| file.name.parse().ok()).collect())
+}
+
+/// The newest file that can be read in a folder of heartbeats or milestones.
+async fn newest(folder: &Location) -> anyhow::Result<Option<Heartbeat>> {
+    for sequence in sequences(folder).await?.into_iter().rev() {
+        if let Some(heartbeat) = read_heartbeat(folder, sequence).await? {
+            return Ok(Some(heartbeat));
+        }
+    }
+    Ok(None)
+}
+
+/// `None` if its file is gone or damaged.
+async fn read_heartbeat(folder: &Location, sequence: u64) -> anyhow::Result<Option<Heartbeat>> {
+    match read::<Heartbeat>(folder, &file_name(sequence)).await {
+        Ok(Some(heartbeat)) if heartbeat.format > FORMAT => {
+            bail!("a later version of orchestrator has written {}", folder.url(""))
+        }
+        Err(error) if is_damage(&error) => Ok(None),
+        heartbeat => heartbeat,
     }
 }
 

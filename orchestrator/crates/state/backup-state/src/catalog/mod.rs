@@ -15,6 +15,9 @@
 //! token, in its store, and then creates the file of that sequence number. Of two copies only one
 //! can. The other is [`Fenced`], and forks a timeline of its own, which inherits the entries.
 //!
+//! Buckets charge for writes and listings, and a tenth of that for reads. So ownership is checked
+//! before each write by reading two heartbeats, and an idle cluster only [ticks](Catalog::tick).
+//!
 //! A timeline deletes only data that it has written, and that no other timeline lists.
 
 mod entry;
@@ -30,15 +33,15 @@ use base::entropy;
 use jiff::Timestamp;
 
 pub use self::entry::{Content, Entry, Files, IMAGES, Origin, Snapshot, snapshots, versions};
-pub use self::heartbeat::{HEARTBEAT_INTERVAL, Heartbeat, Positions};
+pub use self::heartbeat::{
+    HEAD_START_MAX, HEARTBEAT_INTERVAL, Heartbeat, Positions, TICK_INTERVAL,
+};
 pub use self::mirror::{Mirror, TIMELINES};
 use self::stored::{Head, Phase};
 pub use self::stored::{RestoredFrom, Stored};
 
 /// Compare-and-swaps of the head that one operation may lose to the cluster's other writers.
 const ATTEMPTS_MAX: usize = 200;
-/// Heartbeats by which two copies differ when they merely start one after the other: a minute.
-const HEAD_START_MAX: u64 = 6;
 
 /// The timeline is no longer this cluster's to write.
 #[derive(Debug, thiserror::Error)]
@@ -72,7 +75,8 @@ impl Catalog {
             } else if head.phase == Phase::New {
                 catalog.publish(&head).await
             } else {
-                catalog.check(&head).await.map(drop)
+                // A lost file may have left a gap after our heartbeat, which only a listing shows.
+                catalog.check_by_listing(&head).await.map(drop)
             };
             match owned {
                 Err(error) if error.is::<Fenced>() => catalog.fork(&head).await?,
@@ -107,10 +111,36 @@ impl Catalog {
             change(&mut next);
             if let Some(next) = self.stored.swap_head(head.revision, next, Phase::Recorded).await? {
                 self.publish(&next).await?;
+                if next.heartbeat.has_news_for(&head.heartbeat) {
+                    self.mirror.keep_milestone(&next.heartbeat).await?;
+                }
                 return Ok((next.heartbeat, next.revision));
             }
         }
         bail!("the catalog of the backups is too busy")
+    }
+
+    /// Checks that the timeline is ours, and raises its age to `age`. That reaches only the store,
+    /// unless a heartbeat is due.
+    #[tasks::boxed]
+    pub async fn tick(&self, age: u64) -> anyhow::Result<()> {
+        let head = self.head().await?;
+        let published = self.check(&head).await?;
+
+        // The maximum keeps several masters from counting the same seconds twice.
+        let raise = |heartbeat: &mut Heartbeat| heartbeat.age = heartbeat.age.max(age);
+        let mut own = head.heartbeat;
+        raise(&mut own);
+
+        // A heartbeat after the superseded one shows a later restore that the other cluster is a
+        // drill, and not our recovery.
+        let is_recent = published.is_some_and(|it| own.since(it.age) < HEARTBEAT_INTERVAL);
+        if !is_recent || self.mirror.is_superseded(&own).await? {
+            return self.advance(&raise).await.map(drop);
+        }
+
+        // The writer that wins the swap may not have raised the age, which only delays retention.
+        self.stored.swap_head(head.revision, own, head.phase).await.map(drop)
     }
 
     /// Lists data that are durable in the place, under the next sequence number.
@@ -140,20 +170,13 @@ impl Catalog {
         self.stored.delete_entry(entry).await
     }
 
-    /// Copies the entries that the mirror or the store lacks from the other.
+    /// Writes again the entries that the mirror or the store has lost, and the last milestone.
     #[tasks::boxed]
     pub async fn synchronize(&self) -> anyhow::Result<()> {
-        let entries = self.stored.entries().await?;
-        let mut only_mirrored = self.mirror.entry_names(&self.timeline).await?;
-        for entry in &entries {
-            if !only_mirrored.remove(&entry.file_name()) {
-                self.mirror.put_entry(&self.timeline, entry).await?;
-            }
+        if let Some(published) = self.check(&self.head().await?).await? {
+            self.mirror.keep_milestone(&published).await?;
         }
-
-        // Their writer has crashed between its two writes.
-        let unlisted = self.mirror.read_entries(&self.timeline, only_mirrored).await?;
-        self.stored.put_entries(&unlisted).await
+        self.exchange_entries().await
     }
 
     /// The [`Entry::data_id`] of everything that the other timelines of the place list.
@@ -173,54 +196,106 @@ impl Catalog {
         head.filter(|head| head.heartbeat.timeline == self.timeline).ok_or_else(|| self.fenced())
     }
 
+    /// Copies the entries that the mirror or the store lacks from the other.
+    async fn exchange_entries(&self) -> anyhow::Result<()> {
+        let entries = self.stored.entries().await?;
+        let mut only_mirrored = self.mirror.entry_names(&self.timeline).await?;
+        for entry in &entries {
+            if !only_mirrored.remove(&entry.file_name()) {
+                self.mirror.put_entry(&self.timeline, entry).await?;
+            }
+        }
+
+        // Their writer has crashed between its two writes.
+        let unlisted = self.mirror.read_entries(&self.timeline, only_mirrored).await?;
+        self.stored.put_entries(&unlisted).await
+    }
+
     /// Leaves the timeline to another copy of the cluster, and notes if that copy has newer data.
     async fn fork(&self, head: &Head) -> anyhow::Result<()> {
         let own = &head.heartbeat;
-        let last_heartbeat = self.mirror.heartbeat_sequences(&self.timeline).await?.pop();
-        let is_overtaken = last_heartbeat > Some(own.sequence + HEAD_START_MAX)
+        let theirs = self.mirror.last_heartbeat(&self.timeline).await?;
+        let is_overtaken = theirs.as_ref().is_some_and(|it| it.since(own.age) > HEAD_START_MAX)
             || self.mirror.last_entry_sequence(&self.timeline).await? > Some(own.sequence);
 
-        let overtaken_by =
-            if is_overtaken { Some(&own.timeline) } else { own.overtaken_by.as_ref() };
-        self.stored.fork(head, overtaken_by.cloned()).await
+        let mut child = own.child(token()?, Timestamp::now());
+        child.overtaken_by =
+            if is_overtaken { Some(own.timeline.clone()) } else { own.overtaken_by.clone() };
+
+        // If the heartbeats are merely lost, a restore must not take the parent for a rival.
+        if theirs.is_none() {
+            child.changes.clone_from(&own.changes);
+            child.supersedes.clone_from(&own.supersedes);
+            child.supersedes.insert(own.timeline.clone(), own.sequence);
+        }
+        self.stored.swap_head(head.revision, child, Phase::New).await.map(drop)
     }
 
     /// Creates the file of a heartbeat that the store has recorded.
     async fn publish(&self, head: &Head) -> anyhow::Result<()> {
         let heartbeat = &head.heartbeat;
-        let sequences = self.check(head).await?;
-        if sequences.last() < Some(&heartbeat.sequence) {
+        if self.check(head).await?.is_none() {
             // A timeline counts from its first heartbeat, so its inherited entries come before that.
             if head.phase == Phase::New {
-                self.synchronize().await?;
+                self.exchange_entries().await?;
+                self.mirror.mark_superseded(&heartbeat.supersedes).await?;
             }
             if !self.mirror.create_heartbeat(heartbeat).await? {
                 self.check(head).await?;
             }
         }
+        if head.phase == Phase::New {
+            self.mirror.keep_milestone(heartbeat).await?;
+        }
 
         self.stored.swap_head(head.revision, heartbeat.clone(), Phase::Published).await?;
-        self.mirror.delete_old_heartbeats(&self.timeline, &sequences).await;
+        // A bucket with locks refuses it, and a later sweep tries again.
+        let _ = self.mirror.sweep_heartbeats(heartbeat).await;
         Ok(())
     }
 
-    /// Fails if the place has a heartbeat that our store has not recorded. Returns the sequence
-    /// numbers of the heartbeats there.
-    async fn check(&self, head: &Head) -> anyhow::Result<Vec<u64>> {
+    /// Fails if the place has a heartbeat that our store has not recorded. Returns the store's
+    /// heartbeat as it was published; `None` if the place does not have it, or has it damaged.
+    async fn check(&self, head: &Head) -> anyhow::Result<Option<Heartbeat>> {
         let own = &head.heartbeat;
-        let sequences = self.mirror.heartbeat_sequences(&self.timeline).await?;
-        self.mirror.ensure_mounted().await?;
-        let is_ours = match sequences.last() {
-            None => head.phase == Phase::New,
-            Some(last) if *last == own.sequence => {
-                let found = self.mirror.heartbeat_at(&self.timeline, *last).await?;
-                // A damaged file proves nothing, and must not end the backups.
-                found.map_or(head.phase == Phase::Published, |found| found.token == own.token)
+        let has = |sequence| self.mirror.has_heartbeat(&self.timeline, sequence);
+
+        // Heartbeats are deleted oldest first. So if one is absent, and then the one before it is
+        // present, it has never been written.
+        if !has(own.sequence + 1).await? {
+            let found = self.mirror.heartbeat_at(&self.timeline, own.sequence).await?;
+            let is_ours = match &found {
+                Some(found) => found.token == own.token,
+                None if head.phase == Phase::Recorded => {
+                    !has(own.sequence).await? && has(own.sequence - 1).await?
+                }
+                None => false,
+            };
+            if is_ours {
+                self.mirror.ensure_mounted().await?;
+                return Ok(found);
             }
-            Some(last) => *last < own.sequence,
-        };
-        if is_ours {
-            return Ok(sequences);
+        }
+        self.check_by_listing(head).await
+    }
+
+    /// As [`Self::check`], whichever files are lost.
+    async fn check_by_listing(&self, head: &Head) -> anyhow::Result<Option<Heartbeat>> {
+        let own = &head.heartbeat;
+        let last = self.mirror.heartbeat_sequences(&self.timeline).await?.pop();
+        self.mirror.ensure_mounted().await?;
+        match last {
+            None if head.phase == Phase::New => return Ok(None),
+            Some(last) if last < own.sequence => return Ok(None),
+            Some(last) if last == own.sequence => {
+                match self.mirror.heartbeat_at(&self.timeline, last).await? {
+                    Some(found) if found.token == own.token => return Ok(Some(found)),
+                    // A damaged file proves nothing, and must not end the backups.
+                    None if head.phase == Phase::Published => return Ok(None),
+                    _ => {}
+                }
+            }
+            _ => {}
         }
 
         // Our other writers may have gone on, which they do only after publishing this heartbeat.
@@ -228,7 +303,8 @@ impl Catalog {
         if present.heartbeat.sequence == own.sequence {
             return Err(self.fenced());
         }
-        Box::pin(self.check(&present)).await
+        Box::pin(self.check(&present)).await?;
+        Ok(Some(own.clone()))
     }
 
     fn fenced(&self) -> anyhow::Error {

@@ -52,7 +52,9 @@ impl Stored {
     pub async fn fork_all(store: &Store) -> anyhow::Result<()> {
         for place_id in records::list::<Head>(store, &format!("{ROOT}heads/")).await?.keys() {
             let stored = Self::new(store, place_id);
-            stored.fork(&stored.head().await?.context("it was just listed")?, None).await?;
+            let head = stored.head().await?.context("it was just listed")?;
+            let child = head.heartbeat.child(token()?, Timestamp::now());
+            stored.swap_head(head.revision, child, Phase::New).await?;
         }
         Ok(())
     }
@@ -136,18 +138,6 @@ impl Stored {
         let head = Head { heartbeat, phase, revision };
         let swapped = records::swap(&self.store, &self.head_key(), revision, &head).await?;
         Ok(swapped.map(|revision| Head { revision, ..head }))
-    }
-
-    /// Begins a child of the timeline of `head`, unless another writer has changed the head.
-    pub(super) async fn fork(
-        &self,
-        head: &Head,
-        overtaken_by: Option<String>,
-    ) -> anyhow::Result<()> {
-        let child = head.heartbeat.child(token()?, Timestamp::now());
-        self.swap_head(head.revision, Heartbeat { overtaken_by, ..child }, Phase::New)
-            .await
-            .map(drop)
     }
 
     #[tasks::boxed]

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use backup_state::catalog::{Catalog, Heartbeat};
 use volume_copies::backup::Backups;
 
+use super::changes::beat_after_changes;
 use super::keys::{self, KeySnapshots};
 use super::{RETRY_MIN, Run, Service};
 use crate::datastore::backend::Backend;
@@ -85,8 +86,13 @@ impl Service {
                 }
                 std::future::pending().await
             };
+            let beat = async {
+                let Some((_, catalog)) = &now else { return std::future::pending().await };
+                beat_after_changes(backend, catalog).await
+            };
             tokio::select! {
                 never = report => return never,
+                never = beat => return never,
                 _ = wanted.changed() => {}
             }
         }

@@ -9,6 +9,7 @@
 mod scheduled;
 mod keys;
 mod continuous;
+mod changes;
 mod report;
 mod past;
 
@@ -16,6 +17,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -37,6 +39,8 @@ use crate::datastore::{backend, maintenance};
 
 const RETRY_MIN: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_mins(1);
+/// How long a start waits for the place, in order to say whether backups work.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The activity in a [`Report`] that all others depend on.
 const BACKING_UP: &str = "back up";
@@ -118,7 +122,7 @@ impl Service {
         if let Err(error) = self.reset_reports(&master, &local).await {
             logging::debug!("cannot report on the backups: {error:#}");
         }
-        self.announce(&master, progress)?;
+        self.announce(&master, progress).await?;
         Ok(local)
     }
 
@@ -234,31 +238,41 @@ impl Service {
         }
     }
 
-    fn announce(&self, master: &Master, progress: &mut Progress) -> anyhow::Result<()> {
+    async fn announce(&self, master: &Master, progress: &mut Progress) -> anyhow::Result<()> {
         let SnapshotFlags { places, .. } = &master.flags;
         if master.flags.has_place() {
             let policy = master.flags.policy(master.is_store_remote)?;
             let objects = if policy.is_continuous { "continuous" } else { "snapshots" };
             let volumes = if policy.has_volumes { " with volumes and images," } else { "" };
-            progress.done(
-                "backup",
-                &format!("{objects},{volumes} to {}", places.url(&master.data_dir)?),
-            );
-            if let Err(error) =
-                places.place(&master.data_dir).and_then(|it| it.writing_passphrase())
-            {
-                progress.warn(&format!("this master cannot back up: {error:#}"));
+            let url = places.url(&master.data_dir)?;
+            match probe(master).await {
+                Ok(()) => progress.done("backup", &format!("{objects},{volumes} to {url}")),
+                Err(error) => progress.warn(&format!(
+                    "this master cannot back up: {}. It keeps trying; see `{}`",
+                    advice::with_missing_flags(&format!("{error:#}")),
+                    advice::command!("status")
+                )),
             }
         }
 
         let unused = self.config.flags.snapshots.places.unused_bucket(places);
-        for warning in unused.into_iter().chain(self.report.lock().overruled_warning(&master.name))
-        {
+        let overruled = self.report.lock().overruled_warning(&master.name);
+        for warning in unused.into_iter().chain(overruled) {
             logging::warn!("{warning}");
             progress.warn(&warning);
         }
         Ok(())
     }
+}
+
+/// Fails unless the master has its passphrase, and can read in its place. Nothing is written.
+async fn probe(master: &Master) -> anyhow::Result<()> {
+    let place = master.flags.places.place(&master.data_dir)?;
+    place.writing_passphrase()?;
+
+    let mirror = place.mirror()?;
+    let read = timeout(PROBE_TIMEOUT, mirror.place_id()).await.ok();
+    read.with_context(|| format!("{} has not answered yet", place.url()))?.map(drop)
 }
 
 impl Run<'_> {
@@ -317,28 +331,31 @@ impl Run<'_> {
             }
         };
 
+        let opened = |catalog: &Catalog| self.set_timeline(Some(catalog));
         let observe = |result| self.observe_heartbeat(result);
         tokio::select! {
-            never = backups.beat(&observe) => never,
+            never = backups.beat(&opened, &observe) => never,
             never = write => never,
         }
     }
 
-    fn observe_heartbeat(&self, result: anyhow::Result<Catalog>) {
+    fn observe_heartbeat(&self, result: anyhow::Result<()>) {
         self.service.note_result(BACKING_UP, &result);
-        let catalog = match result {
-            Ok(catalog) => Some(catalog),
-            Err(error) if error.is::<Refused>() => None,
-            // All other work goes on through an outage, and retries by itself.
-            Err(_) => return,
-        };
-        if let Some(catalog) = &catalog {
+
+        // All other work goes on through an outage, and retries by itself.
+        if result.is_err_and(|error| error.is::<Refused>()) {
+            self.set_timeline(None);
+        }
+    }
+
+    fn set_timeline(&self, catalog: Option<&Catalog>) {
+        if let Some(catalog) = catalog {
             self.service.report.lock().place_id = Some(catalog.stored.place_id.clone());
         }
 
-        let name = |catalog: &Option<Catalog>| catalog.as_ref().map(|it| it.timeline.clone());
-        if name(&self.timeline.borrow()) != name(&catalog) {
-            self.timeline.send_replace(catalog);
+        let name = |catalog: Option<&Catalog>| catalog.map(|it| it.timeline.clone());
+        if name(self.timeline.borrow().as_ref()) != name(catalog) {
+            self.timeline.send_replace(catalog.cloned());
         }
     }
 
