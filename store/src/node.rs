@@ -148,11 +148,11 @@ impl ApplyObservers {
     }
 
     fn on_applied(&self, commands: &[Command], applied: &mut Applied, took: Duration) {
+        self.backup.applied(commands, applied);
         self.watching.publish(std::mem::take(&mut applied.events));
         rpc::observe(&self.leases, commands, &applied.outcomes);
         self.gate.observe(commands, &applied.outcomes);
         self.changes.applied(commands, &applied.outcomes);
-        self.backup.applied(commands, applied);
         let slow = self.slow.apply(commands.len(), took);
         self.metrics.applied(commands, &applied.outcomes, took, slow);
     }

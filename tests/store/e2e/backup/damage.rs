@@ -69,3 +69,20 @@ fn an_older_snapshot_stands_in_for_a_damaged_one() {
     assert!(error.contains(&*newest.to_string_lossy()), "{error}");
     assert!(files(site.dir.path()).iter().all(|it| !it.to_string_lossy().contains("store-verify")));
 }
+
+/// Goal: a running store gets past the damage that `verify` finds in its newest changes.
+#[test]
+fn damage_that_verify_finds_is_overcome_by_a_new_snapshot() {
+    let site = Site::new();
+    let server = site.start("data", "");
+    let client = Client::of(&server);
+    client.wait_for_metric("saved_revision", 1.0);
+    client.save("k", "rots");
+    client.save("k", "behind the damage");
+    fs::write(&named(&site, "changes-")[0], "damaged").expect("ours");
+
+    let error = site.run("backup verify").expect_err("it is damaged");
+    assert!(error.contains("saves a new snapshot"), "{error}");
+    client.wait_for_metric("snapshots_total", 2.0);
+    assert_eq!(value(&site, ""), "behind the damage");
+}

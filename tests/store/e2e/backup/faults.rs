@@ -46,6 +46,25 @@ fn a_bucket_that_fails_or_hangs_stops_no_write() {
     assert_eq!(site.json("backup verify")["gaps"], 1);
 }
 
+/// Goal: a restore waits for a bucket that fails, and says so.
+#[test]
+fn a_restore_outlasts_an_outage() {
+    let s3 = MockS3::start();
+    let site = Site::in_s3(&s3.flag);
+    let mut server = site.start("data", "");
+    Client::of(&server).save("k", "v");
+    server.process.stop();
+
+    s3.set(
+        |request| if request.contains("/snapshot-0") { Fate::Unavailable } else { Fate::Served },
+    );
+    let mut command = site.command("snapshot restore --data-dir=new");
+    let mut restore = Process::start(&mut command, &site.path("restore.log"));
+    restore.wait_for("trying again", 0);
+    s3.set(|_| Fate::Served);
+    assert!(restore.wait().success(), "{}", restore.output());
+}
+
 /// Goal: changes that the engine has spilled, and the backup has not saved, come from the log.
 #[test]
 fn a_crash_leaves_no_gap() {

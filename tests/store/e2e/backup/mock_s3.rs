@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 pub(super) enum Fate {
     Served,
     Refused,
+    Unavailable,
     /// It is carried out, and answered with an error.
     AnswerLost,
     /// It is not carried out, and not answered until the rule changes.
@@ -23,6 +24,8 @@ struct State {
     objects: BTreeMap<String, Vec<u8>>,
     rule: Rule,
     held: Vec<TcpStream>,
+    /// The keys that a request would have overwritten, which is refused as in a locked bucket.
+    overwrites: Vec<String>,
 }
 
 /// Its threads end with the test's process.
@@ -37,7 +40,8 @@ impl MockS3 {
         let flag = format!("--backup-s3-endpoint=http://{}", listener.local_addr().expect("bound"));
         let rule = Box::new(|_: &str| Fate::Served);
         let state =
-            Arc::new(Mutex::new(State { objects: BTreeMap::new(), rule, held: Vec::new() }));
+            State { objects: BTreeMap::new(), rule, held: Vec::new(), overwrites: Vec::new() };
+        let state = Arc::new(Mutex::new(state));
         let shared = Arc::clone(&state);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -61,6 +65,10 @@ impl MockS3 {
         self.set(move |_| served.next().map_or(Fate::Held, |_| Fate::Served));
     }
 
+    pub(super) fn overwrites(&self) -> Vec<String> {
+        self.state.lock().expect("no thread panics").overwrites.clone()
+    }
+
     pub(super) fn is_holding(&self) -> bool {
         !self.state.lock().expect("no thread panics").held.is_empty()
     }
@@ -77,10 +85,11 @@ fn serve(mut stream: TcpStream, state: &Mutex<State>) -> io::Result<()> {
     let mut state = state.lock().expect("no thread panics");
     let refusal = (403, b"<Error><Code>AccessDenied</Code></Error>".to_vec());
     let (status, content) = match (state.rule)(request) {
-        Fate::Served => carry_out(&mut state.objects, request, body),
+        Fate::Served => carry_out(&mut state, request, body),
         Fate::Refused => refusal,
+        Fate::Unavailable => (503, Vec::new()),
         Fate::AnswerLost => {
-            carry_out(&mut state.objects, request, body);
+            carry_out(&mut state, request, body);
             refusal
         }
         Fate::Held => {
@@ -97,7 +106,8 @@ fn serve(mut stream: TcpStream, state: &Mutex<State>) -> io::Result<()> {
     stream.write_all(&[head.as_bytes(), &content].concat())
 }
 
-fn carry_out(objects: &mut BTreeMap<String, Vec<u8>>, line: &str, body: Vec<u8>) -> (u16, Vec<u8>) {
+fn carry_out(state: &mut State, line: &str, body: Vec<u8>) -> (u16, Vec<u8>) {
+    let objects = &mut state.objects;
     let line = line.replace("%2F", "/");
     let [method, target, _] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
     if let Some(prefix) = target.split(['?', '&']).find_map(|part| part.strip_prefix("prefix=")) {
@@ -105,6 +115,10 @@ fn carry_out(objects: &mut BTreeMap<String, Vec<u8>>, line: &str, body: Vec<u8>)
     }
     let key = target.strip_prefix("/backups/").expect("the only bucket");
     match method {
+        "PUT" if objects.contains_key(key) => {
+            state.overwrites.push(key.to_owned());
+            return (403, Vec::new());
+        }
         "PUT" => drop(objects.insert(key.to_owned(), body)),
         "DELETE" => drop(objects.remove(key)),
         _ => return objects.get(key).map_or((404, Vec::new()), |object| (200, object.clone())),

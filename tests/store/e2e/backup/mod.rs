@@ -4,6 +4,7 @@ mod damage;
 mod faults;
 mod mock_s3;
 mod points;
+mod quiet;
 mod replicated;
 mod settings;
 mod timelines;

@@ -48,7 +48,7 @@ fn a_copy_of_a_stopped_store_begins_its_own_timeline() {
     site.refuses("", &["several clusters"]);
 }
 
-/// Goal: the heartbeats of an idle original keep an exact clone out of its timeline.
+/// Goal: an idle original answers the probes of an exact clone, which so keeps out of its timeline.
 #[test]
 fn an_exact_clone_begins_its_own_timeline() {
     let site = Site::new();
@@ -86,15 +86,16 @@ fn a_restore_asks_after_a_drill_beside_an_idle_cluster() {
     let mut production = site.start("data", "");
     Client::of(&production).save("k", "production");
     site.run("snapshot restore --data-dir=drill").expect("restored");
+    let restored = jiff::Timestamp::now();
     let drill = site.start("drill", "");
     Client::of(&drill).save("k", "drill");
     let moment = jiff::Timestamp::now();
     Client::of(&drill).save("k", "later");
 
-    eventually("a heartbeat", || {
+    eventually("the idle cluster answers the drill's probe", || {
         let beat: jiff::Timestamp =
             site.json("backup ls")[0]["heartbeat"].as_str()?.parse().ok()?;
-        (beat > moment).then_some(())
+        (beat > restored).then_some(())
     });
     production.process.kill();
     site.refuses("", &["several clusters", "last heartbeat"]);

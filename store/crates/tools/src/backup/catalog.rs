@@ -218,16 +218,25 @@ impl Catalog {
     }
 
     /// The files that are known to be missing or damaged. Changes after a snapshot that was never
-    /// finished are only a gap, unless they are the newest.
+    /// finished are only a gap, unless they are the newest. So are changes without a snapshot before
+    /// all that can be restored: they have landed in a place that was being emptied.
     pub(super) fn problems(&self) -> Vec<String> {
         let head = self.head();
+        let oldest = self.restorable().next().map(|(nth, _)| nth);
         let mut problems = Vec::new();
         for (nth, segment) in self.segments.iter().enumerate() {
             if let Snapshot::Damaged(problem) = &segment.snapshot {
                 problems.push(problem.clone());
             }
-            problems.extend(segment.damage.iter().map(|(_, problem)| problem.clone()));
+
             let first = &self.segments[self.chain(nth)[0]];
+            let is_orphan = matches!(first.snapshot, Snapshot::None | Snapshot::Unfinished)
+                && oldest.is_some_and(|oldest| nth < oldest);
+            if is_orphan && head != Some(nth) {
+                continue;
+            }
+
+            problems.extend(segment.damage.iter().map(|(_, problem)| problem.clone()));
             let is_gap = first.name.parent.is_none() && !first.has_snapshot();
             if !segment.is_empty() && (!is_gap || head == Some(nth)) {
                 problems.extend(self.reach[nth].clone().err());

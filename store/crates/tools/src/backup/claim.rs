@@ -1,7 +1,7 @@
 //! Who writes a timeline: the files `writers/EPOCH.json`.
 //!
-//! A writer creates the file of the next epoch, which only one can do, and then rewrites it as its
-//! heartbeat. The highest epoch owns the timeline.
+//! A writer creates the file of the next epoch, which only one can do. Each of its heartbeats is the
+//! file of a further epoch, so none is ever rewritten. The highest epoch owns the timeline.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::Error;
 use super::ages::Ages;
+use super::{Error, Owner};
 
 const FOLDER: &str = "writers";
-/// A successor may delete a claim between a reader's listing and its read.
+/// A successor of release 0.3 may delete a claim between a reader's listing and its read.
 const READ_ATTEMPTS: usize = 3;
 /// In a place with more timelines, a restore always asks for one.
 pub(super) const SUPERSEDED_MAX: usize = 64;
@@ -23,10 +23,10 @@ pub(super) const SUPERSEDED_MAX: usize = 64;
 /// The timelines whose place a new one has taken, each with its position at that moment.
 pub(super) type Superseded = BTreeMap<String, Position>;
 
-/// How far a timeline's writers have got. It changes as long as one lives, also when it is idle.
+/// How far a timeline's writers have got. An idle one changes it when it is probed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
-    epoch: u64,
+    pub(super) epoch: u64,
     beat: u64,
     entry: u64,
 }
@@ -39,9 +39,18 @@ pub(super) struct Claim {
     pub(super) token: u64,
     /// The writer's [`Home::lock_id`](super::home::Home::lock_id).
     pub(super) lock_id: Option<u64>,
-    /// Counts the heartbeats, which come once in a `period`.
+    /// Counts the writer's heartbeats.
     pub(super) beat: u64,
+    /// The writer answers a [probe](super::probe) within this time.
     pub(super) period: Duration,
+    /// The longest time to the next heartbeat. Release 0.3 has none of the fields with a default.
+    #[serde(default)]
+    pub(super) silence_max: Duration,
+    /// The last log entry with an urgent change at the `time` of this heartbeat.
+    #[serde(default)]
+    pub(super) last_urgent: Option<u64>,
+    #[serde(default)]
+    pub(super) owner: Option<Owner>,
     /// The wall clock at the last heartbeat, in microseconds.
     pub(super) time: i64,
     /// The writer has stopped in an orderly way.
@@ -63,6 +72,12 @@ impl Claim {
 
     pub(super) fn heartbeat(&self) -> Option<Timestamp> {
         Timestamp::from_microsecond(self.time).ok()
+    }
+
+    /// The last moment at which the writer can have run without another heartbeat.
+    pub(super) fn expiry(&self) -> Option<Timestamp> {
+        let silence = if self.is_released { Duration::ZERO } else { self.silence_max };
+        self.heartbeat()?.checked_add(silence).ok()
     }
 }
 

@@ -2,13 +2,13 @@
 
 use bucket::Location;
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 
 use super::catalog::{Catalog, Segment, Snapshot};
 use super::claim::{self, Claim, Position};
 use super::names::{self, FileName, SegmentName};
-use super::{Error, Point};
+use super::{Error, Point, now};
 
 /// Requests that are under way at once while a backup is read.
 pub(super) const REQUESTS_MAX: usize = 8;
@@ -28,6 +28,9 @@ pub struct Timeline {
     /// When its writer was last alive, by that writer's clock. `None` without the timeline's
     /// passphrase, and for a timeline of release 0.2.
     pub heartbeat: Option<Timestamp>,
+    /// A time after the last change gives that change, up to this one.
+    #[doc(hidden)]
+    pub restorable_until: Option<Timestamp>,
 }
 
 /// A timeline that holds anything.
@@ -36,6 +39,8 @@ pub(super) struct Listed {
     pub(super) catalog: Catalog,
     /// Its newest claim, if that can be read.
     pub(super) claim: Option<Claim>,
+    /// The last moment at which its cluster may have been alive, going by that claim.
+    pub(super) alive_until: Option<Timestamp>,
 }
 
 impl Listed {
@@ -45,6 +50,20 @@ impl Listed {
 
     pub(super) fn heartbeat(&self) -> Option<Timestamp> {
         self.claim.as_ref()?.heartbeat()
+    }
+
+    /// Whether its cluster was restored from `other`, which has not moved since.
+    pub(super) fn succeeds(&self, other: &Self) -> bool {
+        let at_restore = self.claim.as_ref().and_then(|claim| claim.supersedes.get(&other.name));
+        at_restore.is_some_and(|position| Some(*position) == other.position())
+    }
+
+    /// The end of the time for which the last change stands. There is none if the last heartbeat
+    /// names an urgent change that is not here.
+    pub(super) fn restorable_until(&self) -> Option<Timestamp> {
+        let last_urgent = self.claim.as_ref()?.last_urgent?;
+        let (_, newest) = self.catalog.newest_restorable()?;
+        if newest.entry >= last_urgent { self.alive_until } else { None }
     }
 }
 
@@ -78,6 +97,7 @@ fn summary(listed: &Listed) -> Timeline {
     Timeline {
         name: listed.name.clone(),
         heartbeat: listed.heartbeat(),
+        restorable_until: listed.restorable_until(),
         windows: catalog
             .windows()
             .into_iter()
@@ -107,37 +127,71 @@ pub(super) async fn timelines(location: &Location) -> Result<Vec<Listed>, Error>
         };
         let catalog = catalog(&timeline, Extent::All).await?;
         if catalog.head().is_some() {
-            timelines.push(Listed { name, catalog, claim });
+            timelines.push(Listed { name, catalog, claim, alive_until: None });
         }
     }
+    estimate_lives(&mut timelines, now());
     Ok(timelines)
 }
 
+/// A silent cluster may have lived until its claim expired, but not after a successor began.
+pub(super) fn estimate_lives(timelines: &mut [Listed], now: Timestamp) {
+    for nth in 0..timelines.len() {
+        let timeline = &timelines[nth];
+        let successors = timelines.iter().filter(|other| other.succeeds(timeline));
+        let beginnings = successors.filter_map(|it| Some(it.catalog.segments().first()?.name.base));
+        let end = beginnings.fold(now, |end, beginning| end.min(beginning.time));
+        let expiry = timeline.claim.as_ref().and_then(Claim::expiry);
+        timelines[nth].alive_until = expiry.map(|expiry| expiry.min(end));
+    }
+}
+
 /// How much of a timeline is listed.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(super) enum Extent {
     All,
-    /// Back to the newest snapshot, so that the time does not grow with the retention.
+    /// Back to the newest snapshot, so that the requests do not grow with the retention.
     Recent,
+    /// Those, and the segments that begin before this log entry.
+    RecentAndBefore(u64),
 }
 
 pub(super) async fn catalog(timeline: &Location, extent: Extent) -> Result<Catalog, Error> {
     let folders = timeline.folders().await.map_err(Error::location)?;
-    let names: Vec<_> = folders.iter().rev().filter_map(|name| SegmentName::parse(name)).collect();
-    let listings = stream::iter(names).map(|name| segment(timeline, name));
-    let mut listings = listings.buffered(REQUESTS_MAX);
-    let mut segments = Vec::new();
-    let mut snapshot = None;
-    while let Some(segment) = listings.next().await.transpose()? {
-        if snapshot.is_some_and(|entry| segment.name.base.entry < entry) {
-            break;
+    let mut names: Vec<_> = folders.iter().filter_map(|name| SegmentName::parse(name)).collect();
+    let (mut listed, before) = match extent {
+        Extent::All => (Vec::new(), u64::MAX),
+        Extent::Recent => (recent(timeline, &names).await?, 0),
+        Extent::RecentAndBefore(entry) => (recent(timeline, &names).await?, entry),
+    };
+
+    names.truncate(names.len() - listed.len());
+    names.retain(|name| name.base.entry < before);
+    listed.extend(segments(timeline, names).await?);
+    Ok(Catalog::new(listed))
+}
+
+/// Lists the last of these segments, back to the base of the newest snapshot.
+async fn recent(timeline: &Location, names: &[SegmentName]) -> Result<Vec<Segment>, Error> {
+    let mut listed: Vec<Segment> = Vec::new();
+    loop {
+        let snapshot = listed.iter().find(|segment| segment.has_snapshot());
+        let first_entry = snapshot.map_or(0, |segment| segment.name.base.entry);
+
+        // The batches grow, since mostly the first segment has a snapshot.
+        let older = names.iter().rev().skip(listed.len()).take(listed.len().max(1));
+        let batch: Vec<_> = older.filter(|name| name.base.entry >= first_entry).copied().collect();
+        if batch.is_empty() {
+            listed.retain(|segment| segment.name.base.entry >= first_entry);
+            return Ok(listed);
         }
-        if extent == Extent::Recent && segment.has_snapshot() {
-            snapshot = Some(segment.name.base.entry);
-        }
-        segments.push(segment);
+        listed.extend(segments(timeline, batch).await?);
     }
-    Ok(Catalog::new(segments))
+}
+
+async fn segments(timeline: &Location, names: Vec<SegmentName>) -> Result<Vec<Segment>, Error> {
+    let listings = stream::iter(names).map(|name| segment(timeline, name));
+    listings.buffered(REQUESTS_MAX).try_collect().await
 }
 
 async fn segment(timeline: &Location, name: SegmentName) -> Result<Segment, Error> {

@@ -18,6 +18,9 @@
 //! that it continues. No two writers share a segment, so a deposed leader that writes on for a
 //! moment does no harm.
 //!
+//! Each name is written once, so a bucket may lock its objects or keep their versions. Only *urgent*
+//! changes are written at once. Bookkeeping waits for the next of them, so an idle store is quiet.
+//!
 //! A server backs up with [`BackupConfig`](store_config::BackupConfig), and reports by
 //! `Node::backup_status`. [`list`], [`verify()`] and
 //! [`restore_backup`](crate::offline::restore_backup) read a backup, also while it is written.
@@ -26,6 +29,7 @@
 mod names;
 mod file;
 mod claim;
+mod probe;
 mod ages;
 mod catalog;
 mod listing;
@@ -49,6 +53,7 @@ mod snapshot;
 mod retention;
 
 mod select;
+mod outages;
 mod replay;
 mod restore;
 mod verify;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use store_config::BackupConfig;
-use store_engine::command::{self, Command};
+use store_engine::command::{self, Command, Event};
 use store_engine::engine::{Applied, Reader};
 use store_engine::wal::Tail;
 use tokio::sync::Notify;
@@ -25,6 +25,8 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(2);
 /// Changes within this time share one mark, by which the lag may be too high.
 const MARK_INTERVAL: Duration = Duration::from_millis(100);
 const MARKS_MAX: usize = 1024;
+/// How long bookkeeping waits for an urgent change to take it along.
+const BOOKKEEPING_WAIT: Duration = Duration::from_secs(5 * 60);
 
 /// The state of a member's continuous backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +39,7 @@ pub struct Status {
     pub saved: Option<Point>,
     /// The age of the oldest change that cannot be restored yet; 0 if there is none. Other members
     /// than the writer learn of progress seconds later, and give 0 until the backup is late or fails.
+    /// Bookkeeping, such as a compaction, counts only once it has waited for five minutes.
     pub lag: Duration,
     /// Why the last attempt of this member or of the leader has failed, until one succeeds.
     pub error: Option<String>,
@@ -64,9 +67,13 @@ struct State {
     buffer: Buffer,
     status: Status,
     errors: [Option<String>; 5],
-    /// The last entry that holds more than the backup's own records.
-    last_change: u64,
-    /// The changes that cannot be restored yet, in groups: the last entry, and the time of the first.
+    /// See [`BackupConfig::can_wait`].
+    can_wait: Option<fn(&[Event]) -> bool>,
+    /// The last entry that is to be saved at once.
+    last_urgent: u64,
+    /// The bookkeeping after it: the last entry, and the time of the first.
+    waiting: Option<(u64, Instant)>,
+    /// The urgent changes that cannot be restored yet, in groups: the last entry, and the time of the first.
     unsaved: VecDeque<(u64, Instant)>,
     /// The token of the claim that this member holds.
     token: Option<u64>,
@@ -77,13 +84,29 @@ struct State {
 }
 
 impl State {
+    /// Whether an entry has done more to the keys than bookkeeping.
+    fn has_urgent_events(&self, applied: &Applied, revision: i64) -> bool {
+        // A large delete makes a revision without events.
+        let revisions = usize::try_from(revision - self.buffer.revision());
+        revisions != Ok(applied.events.len())
+            || !applied.events.iter().all(|it| self.can_wait.is_some_and(|can| can(&it.events)))
+    }
+
+    /// Makes the bookkeeping that waits urgent.
+    fn hurry(&mut self) {
+        if let Some((entry, _)) = self.waiting.take() {
+            self.last_urgent = entry;
+            self.mark_unsaved();
+        }
+    }
+
     fn mark_unsaved(&mut self) {
         let is_full = self.unsaved.len() >= MARKS_MAX;
         match self.unsaved.back_mut() {
             Some((entry, since)) if is_full || since.elapsed() < MARK_INTERVAL => {
-                *entry = self.last_change
+                *entry = self.last_urgent
             }
-            _ => self.unsaved.push_back((self.last_change, Instant::now())),
+            _ => self.unsaved.push_back((self.last_urgent, Instant::now())),
         }
     }
 
@@ -104,6 +127,25 @@ impl State {
 
     fn own_error(&self) -> Option<String> {
         self.errors.iter().flatten().next().cloned()
+    }
+}
+
+/// Whether a command is urgent even if it changes no key.
+fn is_urgent_by_itself(command: &Command) -> bool {
+    match command {
+        Command::Put(_)
+        | Command::Delete(_)
+        | Command::Txn(_)
+        | Command::Compact(_)
+        | Command::LeaseGrant { .. }
+        | Command::LeaseRevoke(_)
+        | Command::LeaseCheckpoint(_) => false,
+        Command::RaiseAlarm(_)
+        | Command::ClearAlarm(_)
+        | Command::MemberAttributes(_)
+        | Command::Quota { .. }
+        | Command::Auth(_) => true,
+        Command::Sent { command, .. } => is_urgent_by_itself(command),
     }
 }
 
@@ -170,6 +212,7 @@ impl Monitor {
         self.expect_backup();
         let mut state = self.state.lock();
         state.interval = config.interval;
+        state.can_wait = Some(config.can_wait);
         state.errors = Default::default();
         state.buffer.resize(config.buffer_bytes);
     }
@@ -179,17 +222,23 @@ impl Monitor {
         state.is_on = false;
         state.report = None;
         state.unsaved.clear();
+        state.waiting = None;
         state.buffer.drop_while(|_| true);
         self.log.keep_from(None);
     }
 
-    /// An entry was applied.
+    /// An entry was applied. It must still have its events.
     pub fn applied(&self, commands: &[Command], applied: &Applied) {
         let mut state = self.state.lock();
-        let mut is_change = commands.is_empty();
+        // The backup's own records are no change, and Raft's own entries have no commands.
+        let mut is_change = false;
+        let mut is_urgent = commands.is_empty();
         for command in commands {
             match records::written_by(command) {
-                None => is_change = true,
+                None => {
+                    is_change = true;
+                    is_urgent |= is_urgent_by_itself(command);
+                }
                 Some(Settings::ID) => self.settings_changed.notify_one(),
                 // The cluster has a backup, which `new` could not see yet. The log may hold changes
                 // that a crash has left unsaved.
@@ -203,18 +252,24 @@ impl Monitor {
         let entry = applied.index;
         let newest = applied.outcomes.last().map(|outcome| outcome.revision.0);
         let revision = newest.unwrap_or_else(|| state.buffer.revision());
-        if is_change {
-            state.last_change = entry;
-        }
         if !state.is_on {
+            if is_change || is_urgent {
+                state.last_urgent = entry;
+            }
             return state.buffer.reset(Some(entry), revision);
+        }
+
+        if is_urgent || state.has_urgent_events(applied, revision) {
+            state.last_urgent = entry;
+            state.waiting = None;
+            state.mark_unsaved();
+        } else if is_change {
+            let since = state.waiting.map_or_else(Instant::now, |(_, since)| since);
+            state.waiting = Some((entry, since));
         }
 
         let commands = command::encode(commands).into_boxed_slice().into();
         state.buffer.push(Change { at: Point { entry, revision, time: now() }, commands });
-        if is_change {
-            state.mark_unsaved();
-        }
         if state.status.is_writer && state.buffer.is_filling() {
             self.wake.notify_one();
         }
@@ -292,8 +347,24 @@ impl Monitor {
         !self.state.lock().unsaved.is_empty()
     }
 
-    pub(super) fn last_change(&self) -> u64 {
-        self.state.lock().last_change
+    pub(super) fn last_urgent(&self) -> u64 {
+        self.state.lock().last_urgent
+    }
+
+    /// The last entry to be written now. Bookkeeping is due once it has waited long, or fills a file.
+    pub(super) fn last_due(&self) -> u64 {
+        let mut state = self.state.lock();
+        let has_waited =
+            state.waiting.is_some_and(|(_, since)| since.elapsed() >= BOOKKEEPING_WAIT);
+        if has_waited || state.buffer.is_filling() {
+            state.hurry();
+        }
+        state.last_urgent
+    }
+
+    /// Makes the bookkeeping that waits urgent.
+    pub(super) fn hurry(&self) {
+        self.state.lock().hurry();
     }
 
     pub(super) fn token(&self) -> Option<u64> {
@@ -318,6 +389,7 @@ impl Monitor {
         if state.report.is_none() {
             state.unsaved.clear();
         }
+        state.hurry();
         state.mark_unsaved();
         state.status.is_writer = true;
     }

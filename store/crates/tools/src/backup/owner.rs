@@ -1,5 +1,6 @@
-//! The file `owner.json`, which names the data directories of a timeline's cluster. It finds the
-//! timeline that release 0.2 has written, and shows that a cluster was founded anew.
+//! The data directories of a timeline's cluster. They find the timeline that release 0.2 has
+//! written, and show that a cluster was founded anew. `owner.json` names those of the timeline's
+//! beginning, and each claim those of its own time.
 //!
 //! Cluster and member ids follow from flags, so a restored or a new cluster may have those of the
 //! old one. The random incarnations of the data directories differ, and every member knows those of

@@ -1,6 +1,7 @@
 //! Restores a point of a backup into the database of a new cluster's member.
 
 use std::path::Path;
+use std::time::Duration;
 
 use base::blocking::run_blocking;
 use bucket::Location;
@@ -9,17 +10,20 @@ use store_engine::engine::Identity;
 use store_engine::fault::Fault;
 use store_etcd_files::{NewCluster, REVISION_MAX};
 use store_raft as raft;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::claim::Superseded;
 use super::home::Origin;
 use super::listing::Listed;
+use super::outages::Outages;
 use super::replay::Replay;
-use super::{Error, Point, Progress, Target, home, listing, select};
+use super::{Error, Point, Progress, Target, home, listing, now, select};
 
 /// Four months of writes at 100,000 a second. The raised revision is a multiple of this, so it
 /// stays the same while the former cluster writes on.
 const BUMP_STEP: i64 = 1_000_000_000_000;
+/// The time in which a running store usually saves a change.
+const SAVING_TIME: Duration = Duration::from_secs(3);
 
 /// What to restore. The default is the newest point, with a raised revision.
 #[derive(Clone, Debug, Default)]
@@ -60,6 +64,29 @@ pub(crate) async fn restore(
     location: &Location,
     request: &Restore,
     directory: &Path,
+    member: (Identity, NewCluster),
+    progress: Progress<'_>,
+) -> Result<Restored, Error> {
+    // A change that is on its way must not look like an idle moment.
+    if let Target::Time(time) = request.target
+        && let Ok(age) = Duration::try_from(now().duration_since(time))
+    {
+        sleep(SAVING_TIME.saturating_sub(age)).await;
+    }
+
+    let outages = Outages::new(progress);
+    let location = outages.patient(location);
+    let mut progress = |line: &str| outages.report(line);
+    tokio::select! {
+        restored = rebuild(&location, request, directory, member, &mut progress) => restored,
+        never = outages.report_failures() => match never {},
+    }
+}
+
+async fn rebuild(
+    location: &Location,
+    request: &Restore,
+    directory: &Path,
     (identity, cluster): (Identity, NewCluster),
     progress: Progress<'_>,
 ) -> Result<Restored, Error> {
@@ -73,6 +100,12 @@ pub(crate) async fn restore(
 
     let (name, catalog, target) =
         select::timeline(timelines, request.timeline.as_deref(), request.target)?;
+    if let (Target::Time(time), Target::Entry(_)) = (request.target, target) {
+        progress(&format!(
+            "the last saved change is before {time}: the store was idle, or saved no more"
+        ));
+    }
+
     let timeline = location.below(&name);
     let directory = directory.to_owned();
     let checks_digest = false;

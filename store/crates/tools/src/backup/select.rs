@@ -66,7 +66,7 @@ fn span(catalog: &Catalog) -> (Point, Point) {
     (first.name.base, segments[head].end)
 }
 
-/// Chooses the timeline, and turns [`Target::Newest`] into its last entry.
+/// Chooses the timeline. [`Target::Newest`], and a time since which it is idle, become its last entry.
 pub(super) fn timeline(
     mut timelines: Vec<Listed>,
     wanted: Option<&str>,
@@ -89,10 +89,11 @@ pub(super) fn timeline(
         |which: &[usize]| String::from_iter(which.iter().map(|nth| describe(&timelines[*nth])));
     let refusal = match (&fitting[..], wanted) {
         ([nth], _) => {
-            let Listed { name, catalog, .. } = timelines.swap_remove(*nth);
-            let (_, last) = span(&catalog);
-            let target = if target == Target::Newest { Target::Entry(last.entry) } else { target };
-            return Ok((name, catalog, target));
+            let timeline = timelines.swap_remove(*nth);
+            let (_, last) = span(&timeline.catalog);
+            let is_last = target == Target::Newest || is_idle_at(&timeline, target);
+            let target = if is_last { Target::Entry(last.entry) } else { target };
+            return Ok((timeline.name, timeline.catalog, target));
         }
         ([], Some(wanted)) => format!("there is no timeline {wanted}, only:{}", list(&all)),
         ([], None) if target != Target::Newest => {
@@ -109,11 +110,14 @@ pub(super) fn timeline(
 /// A timeline is the newest if its cluster was restored from this backup, and no other timeline has
 /// had a change or a heartbeat since. That is so after a disaster, and not after a drill.
 fn is_newest(timeline: &Listed, all: &[Listed]) -> bool {
-    all.iter().filter(|other| other.name != timeline.name).all(|other| {
-        let at_restore =
-            timeline.claim.as_ref().and_then(|claim| claim.supersedes.get(&other.name));
-        at_restore.is_some_and(|position| Some(*position) == other.position())
-    })
+    all.iter().filter(|other| other.name != timeline.name).all(|other| timeline.succeeds(other))
+}
+
+/// Whether the target is a time after all changes, for which the last of them still stands.
+fn is_idle_at(timeline: &Listed, target: Target) -> bool {
+    let Target::Time(time) = target else { return false };
+    timeline.catalog.segments().iter().all(|segment| segment.end.time < time)
+        && timeline.restorable_until().is_some_and(|until| time <= until)
 }
 
 /// Whether the timeline was begun by a restore, beside a cluster that has lived on.
@@ -127,7 +131,7 @@ fn is_drill(timeline: &Listed, all: &[Listed]) -> bool {
 /// Whether the target lies in the life of a timeline's cluster, which goes on while it is idle.
 fn covers(timeline: &Listed, target: Target) -> bool {
     let (first, mut last) = span(&timeline.catalog);
-    last.time = timeline.heartbeat().map_or(last.time, |heartbeat| heartbeat.max(last.time));
+    last.time = timeline.alive_until.map_or(last.time, |until| until.max(last.time));
     target.includes(first) && target.is_reached(last)
 }
 

@@ -21,8 +21,9 @@ use super::{Error, Member, now, writer};
 const HANDOVER: Duration = Duration::from_secs(2);
 /// How long a member that stops waits for its last changes to be saved.
 const STOP_DEADLINE: Duration = Duration::from_secs(3);
-/// How long a follower keeps an entry, in case the leader has not saved it.
-const FOLLOWER_AGE_MAX: SignedDuration = SignedDuration::from_mins(5);
+/// How long a follower keeps an entry, in case the leader has not saved it. Bookkeeping may wait for
+/// half of that.
+const FOLLOWER_AGE_MAX: SignedDuration = SignedDuration::from_mins(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PANIC_PAUSE: Duration = Duration::from_secs(10);
 

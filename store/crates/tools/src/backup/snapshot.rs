@@ -19,10 +19,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::file::Builder;
 use super::monitor::Activity;
 use super::names::{FileName, SegmentName};
-use super::writer::{Base, Writer};
+use super::writer::{Attempt, Base, Writer};
 use super::{Error, retention};
 
-const PART_ATTEMPTS: u32 = 3;
+const PART_ATTEMPTS: [Attempt; 3] = [Attempt::First, Attempt::Repeated, Attempt::Repeated];
 const PART_RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// For all attempts at one part. A folder, as on NFS, has no timeout of its own.
 const PART_DEADLINE: Duration = Duration::from_secs(60);
@@ -87,8 +87,8 @@ async fn upload(
 
 async fn put(writer: &Writer<'_>, path: &str, file: Bytes) -> Option<()> {
     let attempts = async {
-        for _ in 0..PART_ATTEMPTS {
-            if writer.try_put(Activity::Snapshot, path, file.clone()).await.is_some() {
+        for attempt in PART_ATTEMPTS {
+            if writer.try_put(Activity::Snapshot, path, file.clone(), attempt).await.is_some() {
                 return Some(());
             }
             sleep(PART_RETRY_PAUSE).await;

@@ -12,6 +12,7 @@ use super::fence::{self, Fence};
 use super::listing::{self, Extent};
 use super::monitor::Activity;
 use super::ownership::{Evidence, Verdict};
+use super::probe::Probe;
 use super::records::{Record as _, Report, Tenure, Token};
 use super::resume::{self, Resumption};
 use super::service::{Service, Source};
@@ -53,8 +54,9 @@ impl Plan {
     }
 }
 
-/// Makes one attempt. All attempts of a writer use the same token.
-pub(super) async fn claim(service: &Service<'_>, token: Token) -> Result<Claimed, Error> {
+/// Makes one attempt; `None` if a newer claim has come between, such as the last heartbeat of the
+/// former leader. All attempts of a writer use the same token.
+pub(super) async fn claim(service: &Service<'_>, token: Token) -> Result<Option<Claimed>, Error> {
     let Service { member, config, .. } = service;
     let leadership = *member.raft.subscribe().borrow();
     if !leadership.ready {
@@ -91,21 +93,43 @@ pub(super) async fn claim(service: &Service<'_>, token: Token) -> Result<Claimed
     }
     member.settle().await;
 
+    if predecessor.is_none() {
+        probe_superseded(&config.location, &tenure.supersedes).await?;
+    }
+
     let predecessor = predecessor.unwrap_or_default();
+    let period = fence::period(config.interval);
     let claim = Claim {
         epoch: predecessor.epoch.saturating_add(1),
         token: token.id,
         lock_id: evidence.lock_id,
         beat: 0,
-        period: fence::period(config.interval),
+        period,
+        silence_max: fence::silence_max(period, config.retention),
+        last_urgent: Some(member.monitor.last_urgent()),
+        owner: Some((member.owner)()),
         time: now().as_microsecond(),
         is_released: false,
         is_encrypted: config.location.passphrase().is_some(),
         ages: predecessor.ages,
         supersedes: tenure.supersedes,
     };
-    let fence = Fence::acquire(config.location.below(&tenure.timeline), claim).await?;
-    Ok(Claimed { name: tenure.timeline, fence, resumption })
+    let fence = Fence::acquire(&config.location, &tenure.timeline, claim).await?;
+    Ok(fence.map(|fence| Claimed { name: tenure.timeline, fence, resumption }))
+}
+
+/// Has those clusters send a heartbeat that have lived on since this one was restored. Without it, a
+/// drill would pass for the successor of an idle cluster.
+async fn probe_superseded(place: &Location, superseded: &Superseded) -> Result<(), Error> {
+    if superseded.is_empty() {
+        return Ok(());
+    }
+    for name in listing::timeline_names(place).await? {
+        if let Some(position) = superseded.get(&name) {
+            Probe::Heartbeat.send(place, &name, position.epoch).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Fails for the rest of this leadership: a clone that tried again would take the timeline as soon
@@ -182,14 +206,15 @@ async fn plan(service: &Service<'_>, tenure: &Tenure, evidence: &Evidence) -> Re
         claim => claim?,
     };
 
-    let owner = owner?;
+    let owner = predecessor.as_ref().and_then(|claim| claim.owner.clone()).or(owner?);
     if owner.as_ref().is_some_and(|owner| !owner.is_same_cluster(&(service.member.owner)())) {
         if evidence.is_copied_directory {
             return Ok(Plan::for_copy(service.source, "this data directory is a copy"));
         }
         return Ok(Plan::leave("the cluster was founded anew"));
     }
-    if let Some(reason) = foreign_writer(service, &timeline, predecessor.as_ref(), evidence).await?
+    if let Some(reason) =
+        foreign_writer(service, &tenure.timeline, predecessor.as_ref(), evidence).await?
     {
         return Ok(Plan::for_copy(service.source, reason));
     }
@@ -244,7 +269,7 @@ fn plan_for_missing(service: &Service<'_>, tenure: &Tenure) -> Result<Plan, Erro
 /// Why the timeline belongs to another cluster, if it does. This may wait for some heartbeats.
 async fn foreign_writer(
     service: &Service<'_>,
-    timeline: &Location,
+    timeline: &str,
     claim: Option<&Claim>,
     evidence: &Evidence,
 ) -> Result<Option<&'static str>, Error> {
@@ -253,7 +278,7 @@ async fn foreign_writer(
         (Verdict::OursIfSilent, Some(claim)) => {
             logging::info!("checking that the backup's last writer has ended");
             let is_alive = tokio::select! {
-                is_alive = fence::is_alive(timeline, claim) => is_alive?,
+                is_alive = fence::is_alive(&service.config.location, timeline, claim) => is_alive?,
                 () = service.member.monitor.witnessed.cancelled() => false,
             };
             Ok(is_alive.then_some("another copy of this cluster is writing it"))

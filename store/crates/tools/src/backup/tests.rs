@@ -1,13 +1,17 @@
 //! Tests of the parts that decide: which segments a point needs, what expires, where a leader goes
 //! on, and where a replay stops.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use store_engine::command::{self, Command, LeaseId, Put};
 use store_engine::engine::{Engine, EngineConfig, Identity, Storage};
 
 use super::buffer::{Buffer, Relation};
 use super::catalog::{Catalog, Segment};
+use super::claim::Claim;
 use super::file::{self, Builder, Change};
+use super::listing::Listed;
 use super::names::{self, FileName, SegmentName};
 use super::replay::Rebuilt;
 use super::*;
@@ -106,6 +110,66 @@ fn what_is_missing_is_named_with_the_last_point_before_it() {
     }
     // A snapshot that was never finished is only a gap, once a later one is.
     assert_eq!(catalog(&["1 10 12", "2<1 12 14", "3<2 S 14"]).problems(), [""; 0]);
+}
+
+#[test]
+fn changes_that_have_landed_in_an_emptied_place_are_no_problem_once_a_snapshot_follows() {
+    assert_eq!(catalog(&["2<1 10 - - 14", "3<2 14 16", "4<3 S 16 18"]).problems(), [""; 0]);
+    assert_eq!(catalog(&["2<1 10 - - 14"]).problems().len(), 2);
+}
+
+#[test]
+fn the_oldest_chain_is_deleted_first_and_its_children_before_it() {
+    let catalog = catalog(&["1 S 10 12", "2<1 12 20", "3<2 S 20 22", "4<3 22 24", "5<4 S 24 26"]);
+    assert_eq!(retention::expired(&catalog, 99, 26), [1, 0, 3, 2]);
+}
+
+#[test]
+fn a_time_after_the_last_change_is_restored_while_the_store_may_have_been_idle() {
+    let silence_max = Duration::from_secs(100);
+    let idle = Claim { time: 20_000_000, silence_max, last_urgent: Some(12), ..Claim::default() };
+    let behind = Claim { last_urgent: Some(13), ..idle.clone() };
+    let stopped = Claim { is_released: true, ..idle.clone() };
+    let of_release_0_3 = Claim { time: idle.time, ..Claim::default() };
+    for (case, claim, time, now, is_restored) in [
+        ("idle", &idle, 120, 500, true),
+        ("a heartbeat is missing", &idle, 121, 500, false),
+        ("the future", &idle, 60, 59, false),
+        ("an urgent change is missing", &behind, 15, 500, false),
+        ("before the stop", &stopped, 20, 500, true),
+        ("after the stop", &stopped, 21, 500, false),
+        ("release 0.3", &of_release_0_3, 15, 500, false),
+    ] {
+        let mut timelines = vec![listed("a", "1 S 10 12", claim.clone())];
+        listing::estimate_lives(&mut timelines, point(now).time);
+        let chosen = select::timeline(timelines, None, Target::Time(point(time).time));
+        assert_eq!(chosen.is_ok_and(|it| it.2 == Target::Entry(12)), is_restored, "{case}");
+    }
+}
+
+#[test]
+fn an_idle_timeline_gives_way_only_to_its_successor() {
+    let silence_max = Duration::from_secs(100);
+    let idle = Claim { time: 20_000_000, silence_max, last_urgent: Some(12), ..Claim::default() };
+    let successor = Claim { supersedes: [("a".into(), idle.position(12))].into(), ..idle.clone() };
+    let choose = |second: &Claim, time| {
+        let mut timelines =
+            vec![listed("a", "1 S 10 12", idle.clone()), listed("b", "2 S 50 70", second.clone())];
+        listing::estimate_lives(&mut timelines, point(500).time);
+        select::timeline(timelines, None, Target::Time(point(time).time)).ok().map(|it| it.0)
+    };
+    assert_eq!(choose(&successor, 40).as_deref(), Some("a"));
+    assert_eq!(choose(&successor, 60).as_deref(), Some("b"));
+    assert_eq!(choose(&idle, 60), None, "both clusters may have been alive");
+}
+
+fn listed(name: &str, segment: &str, claim: Claim) -> Listed {
+    Listed {
+        name: name.into(),
+        catalog: catalog(&[segment]),
+        claim: Some(claim),
+        alive_until: None,
+    }
 }
 
 #[test]

@@ -2,7 +2,8 @@
 //!
 //! Each snapshot is loaded and compared with the digest that the leader recorded. The changes after
 //! it are replayed, and must arrive at the digest of the next snapshot. Files that retention deletes
-//! meanwhile are skipped.
+//! meanwhile are skipped. If the newest changes cannot be restored, their writer is asked for a
+//! snapshot, since it does not read its files itself.
 
 use std::path::Path;
 
@@ -17,9 +18,10 @@ use tokio::time::Instant;
 
 use super::catalog::{Catalog, Snapshot};
 use super::listing::{self, Extent};
+use super::outages::Outages;
 use super::replay::{Rebuilt, Replay};
 use super::restore::existing_timelines;
-use super::{Error, Point, Progress, Target, select};
+use super::{Error, Point, Progress, Target, fence, select};
 
 /// How often it begins again because files that it needs have expired.
 const ATTEMPTS_MAX: usize = 5;
@@ -46,24 +48,51 @@ pub fn verify<'a>(
     progress: Progress<'a>,
 ) -> BoxFuture<'a, Result<Verified, Error>> {
     Box::pin(async move {
-        let timelines = existing_timelines(location).await?;
-        let (name, catalog, _) = select::timeline(timelines, timeline, Target::Newest)?;
-        let directory = scratch.join(format!("store-verify-{:08x}", Random::from_system().salt()));
-        let timeline = location.below(&name);
-        let identity = Identity::default();
-        let checks_digest = true;
-        let reported = Instant::now();
-        let mut replay =
-            Replay { timeline, catalog, directory, identity, checks_digest, progress, reported };
-        let verified = verify_timeline(&mut replay, name).await;
-        // It is missing if nothing could be loaded.
-        let _ = run_blocking(move || std::fs::remove_dir_all(replay.directory)).await;
-        verified
+        let outages = Outages::new(progress);
+        let location = outages.patient(location);
+        let mut progress = |line: &str| outages.report(line);
+        tokio::select! {
+            verified = verify_in(&location, timeline, scratch, &mut progress) => verified,
+            never = outages.report_failures() => match never {},
+        }
     })
 }
 
+async fn verify_in(
+    location: &Location,
+    timeline: Option<&str>,
+    scratch: &Path,
+    progress: Progress<'_>,
+) -> Result<Verified, Error> {
+    let timelines = existing_timelines(location).await?;
+    let (name, catalog, _) = select::timeline(timelines, timeline, Target::Newest)?;
+    let directory = scratch.join(format!("store-verify-{:08x}", Random::from_system().salt()));
+    let timeline = location.below(&name);
+    let identity = Identity::default();
+    let checks_digest = true;
+    let reported = Instant::now();
+    let mut replay =
+        Replay { timeline, catalog, directory, identity, checks_digest, progress, reported };
+    let verified = verify_timeline(&mut replay, name.clone()).await;
+
+    // Whoever verifies may lack the right to write, and learns of the damage all the same.
+    if let Err(Error::Damaged { last, .. }) = &verified
+        && last.map(|last| last.entry) < head(&replay.catalog).map(|head| head.entry)
+        && fence::ask_for_snapshot(location, &name).await == Ok(true)
+    {
+        (replay.progress)("the running store saves a new snapshot, to get past the damage");
+    }
+
+    // It is missing if nothing could be loaded.
+    let _ = run_blocking(move || std::fs::remove_dir_all(replay.directory)).await;
+    verified
+}
+
+fn head(catalog: &Catalog) -> Option<Point> {
+    catalog.head().map(|nth| catalog.segments()[nth].end)
+}
+
 async fn verify_timeline(replay: &mut Replay<'_>, timeline: String) -> Result<Verified, Error> {
-    let head = |catalog: &Catalog| catalog.head().map(|nth| catalog.segments()[nth].end);
     for attempt in 1..=ATTEMPTS_MAX {
         let (mismatches, hash) = restore_all(replay).await?;
         if replay.catalog.problems().is_empty() {

@@ -1,8 +1,8 @@
 //! The leader's work: writes the changes, and decides when a snapshot is due.
 //!
 //! Four loops run side by side, so that changes and heartbeats go on while a snapshot is uploaded
-//! or old files are deleted. A file whose write fails is written again with the same name and
-//! contents, since the failed attempt may have arrived.
+//! or old files are deleted. A write that has failed may have arrived, so its repetition has the
+//! same name and contents, and leaves a file alone that is there.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::catalog::is_clock_step;
-use super::fence::{self, Fence, Loss};
+use super::fence::{self, Fence, Heartbeat, Loss};
 use super::file::{Builder, Change};
 use super::monitor::Activity;
 use super::names::{FileName, SegmentName};
@@ -93,6 +93,13 @@ impl Cursor {
     }
 }
 
+/// Whether a file may have been written before.
+#[derive(Clone, Copy)]
+pub(super) enum Attempt {
+    First,
+    Repeated,
+}
+
 /// What the loops share.
 pub(super) struct Writer<'a> {
     pub(super) service: &'a Service<'a>,
@@ -102,8 +109,8 @@ pub(super) struct Writer<'a> {
     pub(super) began: u64,
     /// The last entry that is written; retention leaves all alone from there on.
     pub(super) written: AtomicU64,
-    /// Set by retention if the newest changes cannot be restored although they were saved.
-    pub(super) is_broken: AtomicBool,
+    /// Set by [`Self::start_again`].
+    is_broken: AtomicBool,
     /// Notified when a snapshot is complete.
     pub(super) expire: Notify,
 }
@@ -116,8 +123,8 @@ pub(super) async fn run(service: &Service<'_>, stop: &CancellationToken) {
     let mut backoff = RETRY;
     let Claimed { name, fence, resumption } = loop {
         match monitor.attempted(Activity::Changes, takeover::claim(service, token).await) {
-            Some(claimed) => break claimed,
-            None => sleep(backoff.next_exact()).await,
+            Some(Some(claimed)) => break claimed,
+            Some(None) | None => sleep(backoff.next_exact()).await,
         }
     };
     let timeline = service.config.location.below(&name);
@@ -161,6 +168,7 @@ impl Writer<'_> {
         let monitor = &self.service.member.monitor;
         let drained = async {
             stop.cancelled().await;
+            monitor.hurry();
             while monitor.is_behind() {
                 monitor.wake.notify_one();
                 sleep(STOP_POLL).await;
@@ -175,25 +183,50 @@ impl Writer<'_> {
             () = drained => {}
         }
 
-        self.advance_ages();
-        monitor.attempted(Activity::Heartbeat, self.fence.release().await);
+        let last = Heartbeat { is_released: true, ..self.heartbeat() };
+        monitor.attempted(Activity::Heartbeat, self.fence.beat(last).await);
     }
 
     async fn send_heartbeats(&self) -> ! {
         let Service { member, config, .. } = self.service;
-        // The time that a slow bucket takes must not add to the period, or the lease would run out.
+        // The time that a slow bucket takes must not add to the period, or answers would be late.
         let period = fence::period(config.interval);
-        let mut next_beat = sleep(period / 2);
+        let mut next_poll = sleep(period / 2);
+        let mut snapshot_asked_in = None;
         loop {
-            next_beat.await;
-            next_beat = sleep(period);
+            next_poll.await;
+            next_poll = sleep(period);
+            member.monitor.attempted(Activity::Heartbeat, self.beat_if_due().await);
 
-            // A successor would take a deposed leader that beats on for another cluster.
-            if member.is_confirmed_leader().await {
-                self.advance_ages();
-                member.monitor.attempted(Activity::Heartbeat, self.fence.beat().await);
+            // While nothing counts as saved, a snapshot is on its way already.
+            let earlier = std::mem::replace(&mut snapshot_asked_in, self.fence.snapshot_asked_in());
+            if snapshot_asked_in != earlier && member.monitor.status().saved.is_some() {
+                self.start_again("a verification has found damage");
             }
         }
+    }
+
+    /// Ends a chain whose newest changes cannot be restored, although they were saved.
+    pub(super) fn start_again(&self, problems: &str) {
+        logging::warn!(problems, "the backup has lost files, and starts again from a snapshot");
+        self.is_broken.store(true, Relaxed);
+        self.service.member.monitor.wake.notify_one();
+    }
+
+    async fn beat_if_due(&self) -> Result<(), Error> {
+        let member = self.service.member;
+        // A successor would take a deposed leader that beats on for another cluster.
+        if self.fence.poll(&(member.owner)()).await? && member.is_confirmed_leader().await {
+            self.fence.beat(self.heartbeat()).await?;
+        }
+        Ok(())
+    }
+
+    fn heartbeat(&self) -> Heartbeat {
+        let member = self.service.member;
+        self.advance_ages();
+        let last_urgent = member.monitor.last_urgent();
+        Heartbeat { owner: (member.owner)(), last_urgent, is_released: false }
     }
 
     /// Returns the first log entry that retention must keep.
@@ -208,22 +241,23 @@ impl Writer<'_> {
     ) -> ! {
         let config = &self.service.config;
         let monitor = &self.service.member.monitor;
-        let mut owner = None;
+        let mut has_owner = false;
         let mut upload = None;
         loop {
             let next_round = sleep(config.interval);
             if self.is_broken.swap(false, Relaxed) {
                 monitor.update(|status| status.saved = None);
                 monitor.gap();
-                (cursor, owner) = (None, None);
+                cursor = None;
+                has_owner = false;
             }
-            let known = (self.service.member.owner)();
-            if owner.as_ref() != Some(&known) {
-                self.put(owner::FILE, known.encode()).await;
-                owner = Some(known);
+            if !has_owner {
+                let owner = (self.service.member.owner)();
+                self.put(owner::FILE, owner.encode(), Attempt::Repeated).await;
+                has_owner = true;
             }
             finish_upload(&mut upload, cursor.as_mut());
-            self.flush(&mut cursor, monitor.last_change()).await;
+            self.flush(&mut cursor, monitor.last_due()).await;
             if let Some(full) = cursor.as_mut().filter(|cursor| cursor.is_segment_over()) {
                 full.segment = self.service.new_segment(full.at, Some(full.segment.id));
                 full.files = 0;
@@ -269,7 +303,7 @@ impl Writer<'_> {
             });
             let file = file.await;
             cursor.weight += weight(1, file.len() as u64);
-            self.put(&path, file).await;
+            self.put(&path, file, Attempt::First).await;
             (cursor.files, cursor.at) = (cursor.files + 1, end);
         }
         self.service.report_gap(cursor.at);
@@ -313,29 +347,39 @@ impl Writer<'_> {
     }
 
     /// Tries until the file is written.
-    async fn put(&self, path: &str, file: Bytes) {
+    async fn put(&self, path: &str, file: Bytes, mut attempt: Attempt) {
         let mut backoff = RETRY;
-        while self.try_put(Activity::Changes, path, file.clone()).await.is_none() {
+        while self.try_put(Activity::Changes, path, file.clone(), attempt).await.is_none() {
+            attempt = Attempt::Repeated;
             sleep(backoff.next_exact()).await;
         }
     }
 
-    pub(super) async fn try_put(&self, activity: Activity, path: &str, file: Bytes) -> Option<()> {
+    pub(super) async fn try_put(
+        &self,
+        activity: Activity,
+        path: &str,
+        file: Bytes,
+        attempt: Attempt,
+    ) -> Option<()> {
         let monitor = &self.service.member.monitor;
         let bytes = file.len() as u64;
         let put = async {
+            if self.fence.is_too_silent_to_write() && monitor.status().is_writer {
+                self.fence.beat(self.heartbeat()).await?;
+            }
             self.fence.ensure_held().await?;
-            self.timeline.put(path, file).await.map_err(Error::location)?;
+
+            let written = match attempt {
+                Attempt::First => self.timeline.put(path, file).await,
+                Attempt::Repeated => self.timeline.create(path, file).await.map(drop),
+            };
+            written.map_err(Error::location)?;
             self.fence.ensure_mounted().await
         };
         monitor.attempted(activity, put.await)?;
         monitor.update(|status| status.written_bytes += bytes);
         Some(())
-    }
-
-    pub(super) async fn delete(&self, path: &str) -> Result<(), Error> {
-        self.fence.ensure_held().await?;
-        self.timeline.delete(path).await.map_err(Error::location)
     }
 }
 

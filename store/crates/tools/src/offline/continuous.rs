@@ -80,7 +80,7 @@ fn point_json(point: Point) -> Value {
 
 fn print_json(timelines: &[Timeline]) -> Result<(), Failure> {
     let timelines = timelines.iter().map(|timeline| {
-        let Timeline { name, windows, snapshots, bytes, problems, heartbeat } = timeline;
+        let Timeline { name, windows, snapshots, bytes, problems, heartbeat, .. } = timeline;
         let windows = windows.iter().map(
             |window| json!({"first": point_json(window.first), "last": point_json(window.last)}),
         );

@@ -32,6 +32,7 @@ impl Backup {
     pub(crate) fn config(&self) -> BackupConfig {
         let mut config = BackupConfig::new(self.place.below(FOLDER));
         config.retention = self.retention;
+        config.can_wait = super::bookkeeping::can_wait;
         config
     }
 }

@@ -16,6 +16,7 @@
 pub mod backend;
 pub mod maintenance;
 pub(crate) mod continuous;
+mod bookkeeping;
 pub mod member_file;
 pub(crate) mod peer_probe;
 pub mod secrets_encrypt;
