@@ -265,6 +265,14 @@ fn last_entry(changes: &Timeline) -> u64 {
 
 /// Whether the changes include this revision or time; false for [`Target::Newest`].
 fn holds(changes: &Timeline, target: Target) -> bool {
+    // An idle store saves nothing, so its last window goes on.
+    if let (Target::Time(time), Some(window), Some(until)) =
+        (target, changes.windows.last(), changes.restorable_until)
+        && (window.last.time..=until).contains(&time)
+    {
+        return true;
+    }
+
     changes.windows.iter().any(|Window { first, last }| match target {
         Target::Revision(revision) => (first.revision..=last.revision).contains(&revision),
         Target::Time(time) => (first.time..=last.time).contains(&time),

@@ -47,6 +47,8 @@ pub(crate) struct Report {
     pub(crate) is_writer: bool,
     /// The time of the oldest change that cannot be restored, in seconds since 1970.
     pub(crate) behind_since: Option<i64>,
+    /// When this master last had to start again from a snapshot, in seconds since 1970.
+    pub(crate) gap_at: Option<i64>,
     /// Why the last attempt has failed.
     pub(crate) error: Option<String>,
     /// Whether a snapshot in the place has this master's present keys.

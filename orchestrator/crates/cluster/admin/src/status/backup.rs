@@ -163,7 +163,12 @@ fn progress(report: &Report, leader: &str, now: Timestamp) -> Line {
             format!("{leader} has yet to take over {place}, so the latest changes are not saved"),
         ),
         (None, None) => {
-            (Health::Ok, format!("{place} is at most {}s behind the store", LAG_NORMAL.as_secs()))
+            let mut text = format!("{place} is at most {}s behind the store", LAG_NORMAL.as_secs());
+            if let Some(gap) = report.gap_at.and_then(|it| Timestamp::from_second(it).ok()) {
+                let age = api::time::age(gap, now);
+                text += &format!("; it began anew {age} ago, and earlier moments may be lost");
+            }
+            (Health::Ok, text)
         }
         (None, Some(why)) => (Health::Warning, format!("an attempt on {leader} has failed: {why}")),
         (Some(since), Some(why)) => (Health::Problem, format!("{}: {why}", behind(since))),
@@ -204,6 +209,7 @@ mod tests {
         };
         for (of_leader, health, text) in [
             (well(), Health::Ok, "s3://b/ is at most 5s behind the store"),
+            (Report { gap_at: Some(90), ..well() }, Health::Ok, "it began anew 10s ago"),
             (behind(90, None), Health::Warning, "is 10s behind the store"),
             (behind(90, Some("denied")), Health::Problem, "is 10s behind the store: denied"),
             (behind(10, None), Health::Problem, "is 90s behind the store: it answers slowly"),

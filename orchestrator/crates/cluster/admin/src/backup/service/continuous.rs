@@ -102,6 +102,8 @@ impl Service {
     async fn report_changes(&self, backend: &Backend, backup: &Backup, catalog: &Catalog) -> ! {
         let mut published: Option<Report> = None;
         let mut listed_timeline = None;
+        let mut gaps = backend.backup_status().map_or(0, |status| status.gaps);
+        let mut gap_at = None;
         loop {
             // A restore finds the changes by the catalog, so they count as saved once it names them.
             let status = backend.backup_status().unwrap_or_default();
@@ -118,11 +120,17 @@ impl Service {
             let known = published.as_ref().and_then(|last| last.behind_since);
             let since = known.filter(|known| known.abs_diff(since) <= 1).unwrap_or(since);
 
+            if status.gaps > gaps {
+                gaps = status.gaps;
+                gap_at = Some(Timestamp::now().as_second());
+            }
+
             let keys = self.continuous.keys.lock().clone();
             let now = Report {
                 place: backup.place.url(""),
                 is_writer: status.is_writer,
                 behind_since: is_behind.then_some(since),
+                gap_at,
                 error: status.error,
                 has_keys: keys == keys::State::Saved,
                 keys_error: if let keys::State::Failed(why) = keys { Some(why) } else { None },
