@@ -124,7 +124,38 @@ pub async fn copy(
             return Ok(Summary { entries, bytes, bytes_sent, rounds: round, state });
         }
     }
-    Err(Error::invalid(format!("the source has given no last round among {ROUNDS_MAX}")))
+    Err(no_last_round())
+}
+
+/// As [`copy`], from a source of several directories, which lists them in turn in each round.
+/// `sinks` are in the same order, and must need no keep-alive. None is committed before all have
+/// their chunks.
+#[tasks::boxed]
+pub async fn copy_set<S: Sink>(source: &mut dyn Source, sinks: &mut [S]) -> Result<State> {
+    for round in 1..=ROUNDS_MAX {
+        let mut states = Vec::new();
+        for sink in &mut *sinks {
+            let (listing, _) = run_round(source, sink, round, &|_| ()).await?;
+            states.push(listing.state);
+        }
+        if states.windows(2).any(|pair| pair[0] != pair[1]) {
+            return Err(Error::invalid(
+                "the source has taken its directories at different moments",
+            ));
+        }
+
+        if let Some(state) = states.pop().flatten() {
+            for sink in sinks {
+                sink.commit().await?;
+            }
+            return Ok(state);
+        }
+    }
+    Err(no_last_round())
+}
+
+fn no_last_round() -> Error {
+    Error::invalid(format!("the source has given no last round among {ROUNDS_MAX}"))
 }
 
 /// Runs only the first round, which pauses no pod, and returns the bytes sent. Nothing is committed,

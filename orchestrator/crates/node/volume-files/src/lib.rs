@@ -9,6 +9,8 @@
 //! sink     takes most of the bytes        │ is not waited for                │ takes the rest, commits
 //! ```
 //!
+//! [`copy_set`] does the same for several volumes, whose last rounds share one pause.
+//!
 //! | module | holds |
 //! |---|---|
 //! | `listing`, [`limits`], `copy` | entries, the two traits and the rounds |
@@ -35,12 +37,12 @@ mod tests;
 use tokio_util::sync::CancellationToken;
 
 pub use async_trait::async_trait;
-pub use copy::{Chunk, OnProgress, Progress, Sink, Source, Summary, copy, precopy};
+pub use copy::{Chunk, OnProgress, Progress, Sink, Source, Summary, copy, copy_set, precopy};
 pub use error::{Error, ErrorKind, Result};
 pub use listing::{CHUNK_BYTES, ChunkId, Digest, Entry, Kind, Listing, State, Time};
 pub use reserve::{Reclaim, Reserve};
 pub use sink::DirectorySink;
-pub use source::{DirectorySource, Live, Paused, Writers};
+pub use source::{DirectorySource, Live, LiveDirectory, Paused, Writers};
 
 /// Shows blocking work that its caller has left.
 struct Cancel(CancellationToken);

@@ -15,6 +15,8 @@ pub const LISTING_BYTES_MAX: u64 = 256 << 20;
 pub const BATCH_CHUNKS_MAX: usize = 256;
 /// Their bytes.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
+/// The volumes that are copied in one pause. Both ends hold a listing of each.
+pub const SET_SIZE_MAX: usize = 64;
 /// The longest pause of a volume's pods, unless the caller names another.
 pub const PAUSE_DEFAULT: Duration = Duration::from_secs(10);
 /// The longest pause that a caller may allow.

@@ -246,8 +246,8 @@ impl Directories for Place {
         Ok(DirectoryStatus { exists: self.at(directory).exists(), pods: Vec::new() })
     }
 
-    async fn source(&self, directory: &str, _: Duration) -> Result<Box<dyn Source>> {
-        Ok(Box::new(DirectorySource::open(&self.at(directory)).await?))
+    async fn source(&self, directories: &[String], _: Duration) -> Result<Box<dyn Source>> {
+        Ok(Box::new(DirectorySource::open(&self.at(&directories[0])).await?))
     }
 
     async fn sink(&self, target: &Target) -> Result<Box<dyn Sink>> {

@@ -59,15 +59,18 @@ impl Gate {
         .await
     }
 
-    /// Reserves a volume for a pause of its pods.
-    pub(super) async fn pause(&self, volume: &str) -> Result<Permit> {
-        self.enter(&[volume.to_owned()], &|uses| match uses.get(volume) {
-            Some(Use::Filling(_)) => Err(being_filled(volume)),
-            Some(Use::Starting(_) | Use::Paused) => Ok(false),
-            None => {
-                uses.insert(volume.to_owned(), Use::Paused);
-                Ok(true)
+    /// Reserves volumes for a pause of their pods: all in one step, which rules out a deadlock.
+    pub(super) async fn pause(&self, volumes: &[String]) -> Result<Permit> {
+        self.enter(volumes, &|uses| {
+            for volume in volumes {
+                match uses.get(volume) {
+                    Some(Use::Filling(_)) => return Err(being_filled(volume)),
+                    Some(Use::Starting(_) | Use::Paused) => return Ok(false),
+                    None => {}
+                }
             }
+            uses.extend(volumes.iter().map(|volume| (volume.clone(), Use::Paused)));
+            Ok(true)
         })
         .await
     }
@@ -150,7 +153,7 @@ mod tests {
     async fn a_pause_and_the_starts_of_its_own_volume_wait_for_each_other() -> Result<()> {
         let (gate, both) = (Gate::default(), ["a".to_owned(), "b".to_owned()]);
         let starts = [gate.start(&both).await?, gate.start(&both[..1]).await?];
-        let mut pausing = gate.pause("a").boxed();
+        let mut pausing = gate.pause(&both[..1]).boxed();
         for start in starts {
             assert!((&mut pausing).now_or_never().is_none());
             drop(start);
@@ -171,7 +174,7 @@ mod tests {
         let filling = gate.fill("a", &first).await?;
         let refusal = Some(being_filled("a"));
         assert_eq!(gate.start(&["a".to_owned()]).await.err(), refusal);
-        assert_eq!(gate.pause("a").await.err(), refusal);
+        assert_eq!(gate.pause(&["b", "a"].map(str::to_owned)).await.err(), refusal);
         assert_eq!(gate.check_not_filling("a").err(), refusal);
         let mut later = gate.fill("a", &second).boxed();
         assert!((&mut later).now_or_never().is_none() && first.is_cancelled());

@@ -32,7 +32,8 @@ use streams::upgrade::{Upgrade, is_from_master};
 use tasks::run_blocking;
 use volume_files::remote::{self, Directories, DirectoryStatus, Target};
 use volume_files::{
-    DirectorySource, Error, ErrorKind, Live, Reserve, Result, Sink, Source, async_trait,
+    DirectorySource, Error, ErrorKind, Live, LiveDirectory, Reserve, Result, Sink, Source,
+    async_trait,
 };
 
 pub(crate) use self::pause::FrozenPods;
@@ -204,24 +205,29 @@ impl Directories for Session {
         .await
     }
 
-    async fn source(&self, name: &str, pause_max: Duration) -> Result<Box<dyn Source>> {
-        self.copies.gate.check_not_filling(name)?;
+    async fn source(&self, names: &[String], pause_max: Duration) -> Result<Box<dyn Source>> {
+        names.iter().try_for_each(|name| self.copies.gate.check_not_filling(name))?;
         let copies = Arc::clone(&self.copies);
-        let name = name.to_owned();
-        let (path, live) = run_blocking(move || {
+        let names = names.to_vec();
+        let (directories, live) = run_blocking(move || {
             let data_dir = &copies.config.data_dir;
-            let path = local_path::open(data_dir, &name).map_err(|error| at(&name, error))?;
+            let mut directories = Vec::new();
+            for name in &names {
+                let path = local_path::open(data_dir, name).map_err(|error| at(name, error))?;
+                let index_file = index_file(data_dir, name)?;
+                directories.push(LiveDirectory { name: name.clone(), path, index_file });
+            }
+
             let live = Live {
                 pause_max,
                 spool_folder: data_dir.join(controller_runtime::local_path::ROOT),
                 reserve: reserve(&copies)?,
-                index_file: index_file(data_dir, &name)?,
-                writers: Box::new(pause::Pods::new(copies, name)),
+                writers: Box::new(pause::Pods::new(copies, names)),
             };
-            Ok::<_, Error>((path, live))
+            Ok::<_, Error>((directories, live))
         })
         .await?;
-        Ok(Box::new(DirectorySource::live(&path, live).await?))
+        Ok(Box::new(DirectorySource::live(directories, live).await?))
     }
 
     async fn sink(&self, target: &Target) -> Result<Box<dyn Sink>> {

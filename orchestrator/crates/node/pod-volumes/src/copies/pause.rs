@@ -6,7 +6,7 @@
 //! | the kubelet dies or hangs | a [`ThawWatchdog`], at once or just after the bound |
 //! | both die | the next kubelet, from a record |
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -54,23 +54,35 @@ impl FrozenPods {
     }
 }
 
-/// The pods that use a volume, whichever they are at the time.
+/// The pods that use any of some volumes, whichever they are at the time.
 pub(super) struct Pods {
     copies: Arc<VolumeCopies>,
-    volume: String,
+    volumes: Vec<String>,
     /// The lock on the pods whose hooks have run for this copy.
     hook_guard: Mutex<Option<PodGuard>>,
 }
 
 impl Pods {
-    pub(super) fn new(copies: Arc<VolumeCopies>, volume: String) -> Self {
-        Self { copies, volume, hook_guard: Mutex::new(None) }
+    pub(super) fn new(copies: Arc<VolumeCopies>, volumes: Vec<String>) -> Self {
+        Self { copies, volumes, hook_guard: Mutex::new(None) }
     }
 
+    /// Each pod once, however many of the volumes it has.
     async fn users(&self) -> io::Result<Vec<users::User>> {
         let copies = Arc::clone(&self.copies);
-        let volume = self.volume.clone();
-        run_blocking(move || users::of(&copies, &volume)).await
+        let volumes = self.volumes.clone();
+        run_blocking(move || {
+            let mut by_uid = BTreeMap::new();
+            for volume in &volumes {
+                for user in users::of(&copies, volume)? {
+                    if user.cgroup.is_some() || !by_uid.contains_key(&user.uid) {
+                        by_uid.insert(user.uid.clone(), user);
+                    }
+                }
+            }
+            Ok(by_uid.into_values().collect())
+        })
+        .await
     }
 }
 
@@ -95,7 +107,7 @@ impl Writers for Pods {
 
     async fn pause(&self, bound: Duration) -> Result<Box<dyn Paused>> {
         let copies = &self.copies;
-        let permit = copies.gate.pause(&self.volume).await?;
+        let permit = copies.gate.pause(&self.volumes).await?;
         let running = self.users().await?.into_iter();
         let (uids, cgroups): (BTreeSet<_>, Vec<_>) =
             running.filter_map(|user| Some((user.uid, user.cgroup?))).unzip();
@@ -114,7 +126,7 @@ impl Writers for Pods {
     }
 }
 
-/// The frozen pods of one volume. Dropping it thaws them.
+/// The frozen pods of one copy. Dropping it thaws them.
 struct Pause {
     cgroups: Vec<String>,
     /// When the freezing began; `None` if there was no pod to freeze.

@@ -6,9 +6,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use super::{Channel, DirectoryStatus, ListingHead, Request, Response, Stream, Target};
+use super::{
+    Channel, DirectoryStatus, ListingHead, Request, Response, Stream, Target, UNKNOWN_MESSAGE,
+};
 use crate::{
-    Chunk, ChunkId, Error, Listing, OnProgress, Progress, Result, Sink, Source, Summary, codec,
+    Chunk, ChunkId, Error, ErrorKind, Listing, OnProgress, Progress, Result, Sink, Source, Summary,
+    codec,
 };
 
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -79,6 +82,23 @@ impl Connection {
     pub async fn source(mut self, directory: &str, pause_max: Duration) -> Result<Box<dyn Source>> {
         self.run(Request::OpenSource { directory: directory.into(), pause_max }, &[]).await?;
         Ok(Box::new(self) as Box<dyn Source>)
+    }
+
+    /// Opens directories as one source, for [`copy_set`](crate::copy_set). Fails with
+    /// [`ErrorKind::Unsupported`] if the node can only copy them one by one.
+    #[tasks::boxed]
+    pub async fn source_of_set(
+        mut self,
+        directories: Vec<String>,
+        pause_max: Duration,
+    ) -> Result<Box<dyn Source>> {
+        match self.run(Request::OpenSet { directories, pause_max }, &[]).await {
+            Ok(_) => Ok(Box::new(self) as Box<dyn Source>),
+            Err(error) if error.message.contains(UNKNOWN_MESSAGE) => {
+                Err(Error { kind: ErrorKind::Unsupported, ..error })
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Opens a directory as a sink.

@@ -31,6 +31,8 @@ pub const PATH: &str = "/volumeFiles";
 /// The value of `Upgrade`.
 pub const PROTOCOL: &str = "volume-files/1";
 
+/// What every release answers to a request of a later one.
+const UNKNOWN_MESSAGE: &str = "an unknown message";
 const HEAD_BYTES_MAX: u64 = 64 << 10;
 /// A write of so many bytes must not take longer than a peer may be silent.
 const PIECE_BYTES: usize = 64 << 10;
@@ -81,6 +83,11 @@ enum Request {
     },
     OpenSource {
         directory: String,
+        pause_max: Duration,
+    },
+    /// Opens a source of several directories. A node of release 0.3.0 does not know it.
+    OpenSet {
+        directories: Vec<String>,
         pause_max: Duration,
     },
     OpenSink(Target),
@@ -166,7 +173,7 @@ impl Channel {
         let head = self.read(head).await?;
         let payload = self.read(payload).await?;
         let head = serde_json::from_slice(&head);
-        Ok((head.map_err(|why| Error::invalid(format!("an unknown message: {why}")))?, payload))
+        Ok((head.map_err(|why| Error::invalid(format!("{UNKNOWN_MESSAGE}: {why}")))?, payload))
     }
 
     async fn read(&mut self, length: u64) -> Result<Bytes> {

@@ -10,6 +10,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
 use super::{Channel, DirectoryStatus, ListingHead, Request, Response, Stream, Target};
+use crate::limits::SET_SIZE_MAX;
 use crate::{Error, ErrorKind, OnProgress, Result, Sink, Source, codec, copy};
 
 /// A master sends no `Ping` while it waits for one write to its bucket.
@@ -42,8 +43,8 @@ pub trait Directories: Send + Sync {
         Err(unsupported())
     }
 
-    /// Opens it as a source.
-    async fn source(&self, directory: &str, pause_max: Duration) -> Result<Box<dyn Source>>;
+    /// Opens one or several as a source.
+    async fn source(&self, directories: &[String], pause_max: Duration) -> Result<Box<dyn Source>>;
 
     /// Makes it if it is missing, and opens it as a sink.
     async fn sink(&self, target: &Target) -> Result<Box<dyn Sink>>;
@@ -131,7 +132,14 @@ async fn answer(
             directories.rename(&directory, &to).await?;
         }
         (Request::OpenSource { directory, pause_max }, Session::New) => {
-            *session = Session::Source(directories.source(&directory, pause_max).await?);
+            *session = Session::Source(directories.source(&[directory], pause_max).await?);
+        }
+        (Request::OpenSet { directories: set, pause_max }, Session::New) => {
+            if !(1..=SET_SIZE_MAX).contains(&set.len()) {
+                let why = format!("one pause takes 1 to {SET_SIZE_MAX} volumes");
+                return Err(Error::new(ErrorKind::Unsupported, why));
+            }
+            *session = Session::Source(directories.source(&set, pause_max).await?);
         }
         (Request::OpenSink(target), Session::New) => {
             *session = Session::Sink(directories.sink(&target).await?);
@@ -140,7 +148,7 @@ async fn answer(
             if directory == target.directory {
                 return Err(Error::invalid("a directory cannot be copied onto itself"));
             }
-            let mut source = directories.source(&directory, pause_max).await?;
+            let mut source = directories.source(&[directory], pause_max).await?;
             let mut sink = directories.sink(&target).await?;
             answer.0 = Response::Copied(copy(&mut *source, &mut *sink, on_progress).await?);
         }

@@ -1,12 +1,12 @@
 //! The blocking steps of a directory source.
 
 use std::fs::File;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 
-use super::Live;
 use super::baseline::Baseline;
 use super::spool::Spool;
 use super::tracker::{Patch, Tracker};
@@ -14,7 +14,9 @@ use crate::index::{self, Index, Stamp};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX};
 use crate::root::Root;
 use crate::scan::Scan;
-use crate::{CHUNK_BYTES, Cancel, Chunk, ChunkId, Digest, Error, Listing, Result, State, content};
+use crate::{
+    CHUNK_BYTES, Cancel, Chunk, ChunkId, Digest, Error, Listing, Reserve, Result, State, content,
+};
 
 /// A smaller chunk is not worth a reflink, nor the descriptor that waits for one.
 const REFLINK_BYTES_MIN: usize = 64 << 10;
@@ -24,7 +26,8 @@ pub(super) struct Files {
     /// After the first round, only files that the sink has in full.
     index: Mutex<Index>,
     baseline: Mutex<Baseline>,
-    live: Option<Arc<Live>>,
+    /// The file that keeps the index for the next copy, and what must stay free on its disk.
+    index_file: Option<(PathBuf, Reserve)>,
 }
 
 /// What a pause has captured. It is completed, and dropped, after the thaw.
@@ -37,8 +40,10 @@ pub(super) struct Capture {
 }
 
 impl Files {
-    pub(super) fn new(root: Root, index: Index, live: Option<Arc<Live>>) -> Result<Self> {
-        Ok(Self { root, index: Mutex::new(index), baseline: Mutex::new(Baseline::new()?), live })
+    pub(super) fn new(root: Root, index_file: Option<(PathBuf, Reserve)>) -> Result<Self> {
+        let index = index_file.as_ref().map(|(path, _)| Index::load(path)).unwrap_or_default();
+        let baseline = Mutex::new(Baseline::new()?);
+        Ok(Self { root, index: Mutex::new(index), baseline, index_file })
     }
 
     pub(super) fn scan(&self, cancel: &Cancel) -> Result<Scan> {
@@ -122,13 +127,13 @@ impl Files {
         Ok(Capture { scan, tracker, patch, spool })
     }
 
-    /// The last listing. `None` if the pause may have missed a change.
-    pub(super) fn complete(
+    /// The whole directory as it was in the pause. `None` if the pause may have missed a change.
+    pub(super) fn audit(
         &self,
         capture: Capture,
         state: State,
         cancel: &Cancel,
-    ) -> Result<Option<(Listing, Spool)>> {
+    ) -> Result<Option<(Scan, Spool)>> {
         let Capture { mut scan, tracker, patch, spool } = capture;
         if let Some((mut tracker, patch)) = tracker.zip(patch) {
             if !tracker.audit(&self.root, &patch, state.time, cancel)? {
@@ -136,18 +141,28 @@ impl Files {
             }
             scan = Scan::of_records(tracker.apply(patch), &self.index.lock())?;
         }
+        Ok(Some((scan, spool)))
+    }
 
+    /// The last listing, from the scan and the spool that have passed their [audit](Self::audit).
+    pub(super) fn complete(
+        &self,
+        mut scan: Scan,
+        spool: &Spool,
+        state: State,
+        cancel: &Cancel,
+    ) -> Result<Listing> {
         for (position, _) in std::mem::take(&mut scan.changed) {
             let chunks = spool.hash(&scan.entries[position as usize].path, cancel)?;
             scan.set_chunks(position, chunks);
         }
-        Ok(Some((self.finish(scan, Some(state))?, spool)))
+        self.finish(scan, Some(state))
     }
 
     fn finish(&self, scan: Scan, state: Option<State>) -> Result<Listing> {
         let (listing, index) = scan.finish(state)?;
-        if let Some(live) = &self.live {
-            index.save(&live.index_file, &live.reserve);
+        if let Some((path, reserve)) = &self.index_file {
+            index.save(path, reserve);
         }
         *self.index.lock() = index;
         self.baseline.lock().retain_listed(&listing);

@@ -1,6 +1,7 @@
 //! Copies of directories that are written to meanwhile. A semaphore stands in for the freezer.
 
 mod pause;
+mod sets;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::SeqCst};
 use std::time::Instant;
@@ -104,9 +105,13 @@ impl Place {
             pause_max,
             spool_folder: self.at("."),
             reserve: Reserve::default(),
-            index_file: self.at("index"),
         };
-        DirectorySource::live(&self.at("from"), live).await
+        DirectorySource::live(vec![self.directory()], live).await
+    }
+
+    fn directory(&self) -> LiveDirectory {
+        let path = self.at("from");
+        LiveDirectory { name: path.display().to_string(), path, index_file: self.at("index") }
     }
 
     async fn copy_live(&self, pod: &Arc<Pod>) -> Result<Summary> {

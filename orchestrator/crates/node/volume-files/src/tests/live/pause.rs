@@ -199,9 +199,8 @@ async fn a_busy_file_needs_room_only_for_its_changes_and_reclaims_all_of_it_or_n
             pause_max: limits::PAUSE_MAX,
             spool_folder: place.at("outside"),
             reserve: Reserve { disk, reclaim: Some(reclaim), ..Reserve::default() },
-            index_file: place.at("index"),
         };
-        let mut source = DirectorySource::live(&place.at("from"), live).await?;
+        let mut source = DirectorySource::live(vec![place.directory()], live).await?;
         let copied = copy(&mut source, &mut place.sink().await?, &|_| {}).await;
         if lacking == 0 {
             copied?;
