@@ -4,4 +4,5 @@ mod backups;
 mod files;
 mod moving;
 pub(crate) mod postgres;
+mod sets;
 mod snapshots;

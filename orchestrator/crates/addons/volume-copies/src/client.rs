@@ -60,6 +60,18 @@ impl Nodes {
         self.connect(node).await?.source(directory, pause_max).await
     }
 
+    /// Directories of one node as a source that takes them all in one pause. Fails with
+    /// [`ErrorKind::Unsupported`] if the node can only copy them one by one.
+    #[tasks::boxed]
+    pub(crate) async fn source_of_set(
+        &self,
+        node: &str,
+        directories: Vec<String>,
+        pause_max: Duration,
+    ) -> Result<Box<dyn Source>> {
+        self.connect(node).await?.source_of_set(directories, pause_max).await
+    }
+
     /// A directory as a sink. It is made if it is missing, and must not be in use by a pod. Whatever
     /// the source lacks is removed from it. An earlier sink of the same directory is ended.
     #[tasks::boxed]

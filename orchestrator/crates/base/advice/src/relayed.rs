@@ -6,16 +6,17 @@
 use crate::Selection;
 
 /// The templates of `for_client!`, besides [`FOR_ADMINISTRATOR`].
-const FOR_READER: [&str; 12] = [
+const FOR_READER: [&str; 13] = [
     "create secret tls {} -n {} --cert FILE --key FILE",
     "describe service {} -n {}",
     "image push NAME -n NAMESPACE",
     "image pushed rm NAME -n {}",
     "node remove {}",
+    "rewind pvc/NAME -n {} --to TIME",
     "snapshot save --begin-anew",
     "token create",
     "token create --master",
-    "volume backups -n {}",
+    "volume backups {} -n {}",
     "volume ls -A",
     "volume recover CLAIM -n {}",
     "volume recover --node {}",

@@ -169,6 +169,7 @@ impl Coverage<'_> {
     fn volumes(&self) -> Vec<(Health, String)> {
         let newest = self.facts.newest();
         let lost = self.facts.volumes_with_lost_backup();
+        let apart = self.facts.saved_apart();
 
         // The files of a volume that is excluded and has no claim are being deleted.
         let mut volumes =
@@ -187,6 +188,13 @@ impl Coverage<'_> {
             {
                 health = health.min(Health::Warning);
                 text = format!("{text}; {caveat}");
+            }
+            if let Some(other) = apart.get(&*volume.name) {
+                health = health.min(Health::Warning);
+                text += &format!(
+                    "; but not in one pause with {}, so the two may not fit together",
+                    other.title()
+                );
             }
             if lost.contains(&*volume.name) && !volume.is_excluded {
                 health = Health::Problem;

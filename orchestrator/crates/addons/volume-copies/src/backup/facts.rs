@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
+use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM, POD};
 use api::{Key, Object};
 use backup_state::catalog::{self, Entry, Files, Heartbeat, IMAGES, Stored};
 use backup_state::records;
@@ -14,7 +14,8 @@ use registry::{ListOptions, Registry};
 use store_client::{Store, Txn};
 
 use crate::backup::images::Blobs;
-use crate::backup::volume::Volume;
+use crate::backup::sets;
+use crate::backup::volume::{self, Volume};
 
 /// A cluster's data, and its catalog of one place.
 #[derive(Debug, Default)]
@@ -23,6 +24,8 @@ pub struct Facts {
     pub heartbeat: Option<Heartbeat>,
     pub entries: Vec<Entry>,
     pub volumes: Vec<Volume>,
+    /// The claims of each pod that may use more than one of the volumes.
+    pub claims_of_pods: Vec<Vec<Key>>,
     pub blobs: Blobs,
 }
 
@@ -39,13 +42,25 @@ impl Facts {
 
         // After the entries, so that a volume with a version is absent only if it was deleted.
         facts.volumes = volumes(registry).await?;
+        facts.claims_of_pods = claims_of_pods(registry, &facts.volumes).await?;
         facts.blobs = Blobs::recorded(registry.store()).await?;
+        facts.spread_transfers();
         Ok(facts)
     }
 
-    /// The newest version in the place of each PersistentVolume, and of the images.
+    /// Lets each set wait whole while one of its volumes is in transfer.
+    fn spread_transfers(&mut self) {
+        let mut sets = self.sets();
+        sets.retain(|set| set.iter().any(|volume| volume.is_in_transfer));
+        let waiting: BTreeSet<_> = sets.iter().flatten().map(|it| it.name.clone()).collect();
+        for volume in &mut self.volumes {
+            volume.is_in_transfer |= waiting.contains(&volume.name);
+        }
+    }
+
+    /// The newest restorable version of each PersistentVolume, and of the images.
     pub fn newest(&self) -> BTreeMap<&str, (&Entry, &Files)> {
-        let present = catalog::versions(&self.entries).filter(|(it, _)| it.missing_since.is_none());
+        let present = catalog::restorable(catalog::versions(&self.entries)).into_iter();
         present.map(|(entry, files)| (files.volume.as_str(), (entry, files))).collect()
     }
 
@@ -95,7 +110,31 @@ async fn describe(registry: &Registry, object: &Object) -> anyhow::Result<Option
     let Some(without_claim) = Volume::new(&volume, None) else { return Ok(None) };
     let Some(key) = &without_claim.claim else { return Ok(Some(without_claim)) };
     let claim = registry.find_readable(&PERSISTENT_VOLUME_CLAIM, key).await?;
-    Ok(Volume::new(&volume, claim.and_then(|claim| claim.typed().ok()).as_ref()))
+    let view = claim.as_ref().and_then(|claim| claim.typed().ok());
+    let mut described = Volume::new(&volume, view.as_ref());
+    if let Some(described) = described.as_mut().filter(|volume| volume.is_bound) {
+        described.claim_object = claim.as_ref().and_then(volume::claim_object);
+    }
+    Ok(described)
+}
+
+/// Reads only the pods of the namespaces that have two volumes on one node.
+async fn claims_of_pods(registry: &Registry, volumes: &[Volume]) -> anyhow::Result<Vec<Vec<Key>>> {
+    let mut seen = BTreeSet::new();
+    let mut namespaces = BTreeSet::new();
+    for volume in volumes.iter().filter(|it| it.is_bound && !it.is_excluded) {
+        let Some(namespace) = volume.namespace() else { continue };
+        if !seen.insert((namespace, &volume.node)) {
+            namespaces.insert(namespace);
+        }
+    }
+
+    let mut claims = Vec::new();
+    for namespace in namespaces {
+        let pods = registry.list(&POD, Some(namespace), &ListOptions::default()).await?.items;
+        claims.extend(pods.iter().map(sets::claims_of).filter(|claims| !claims.is_empty()));
+    }
+    Ok(claims)
 }
 
 /// How the backups go on one master. It is in the store, so that `status` on any master shows it.

@@ -14,6 +14,7 @@
 //! | `place`, `keys` | where the repositories are, and their passwords |
 //! | `open`, `beat`, `unlisted` | opens the timeline; keeps it alive; takes over the backups of version 0.2.0 |
 //! | `facts`, [`coverage`], `gauges` | what is saved, for `status` and the metrics |
+//! | `sets` | which volumes are saved in one pause |
 //! | `plan`, `scheduler`, `save` | decides what is due, and saves it |
 //! | `prune`, `audit` | deletes what has expired; notices what has vanished |
 //! | `sources`, `lineage` | finds and reads versions for a restore, also in a former place |
@@ -28,6 +29,7 @@ mod open;
 mod beat;
 mod unlisted;
 mod facts;
+mod sets;
 pub mod coverage;
 mod gauges;
 mod plan;

@@ -1,4 +1,8 @@
-//! Saves one version of a volume or of the images, and lists it in the catalog.
+//! Saves a version of each volume of a [set](crate::backup::sets), or of the images, and lists them
+//! in the catalog.
+//!
+//! If one volume fails, its set fails. Newer files of the others would not fit its last version, and
+//! the last whole set stays the one that comes back.
 
 use std::time::Duration;
 
@@ -11,7 +15,7 @@ use backup_state::catalog::{self, Catalog, Content, Entry, Files, IMAGES, Origin
 use bucket::Location;
 use controller_runtime::Severity;
 use registry::Subresource;
-use volume_files::{DirectorySource, Source};
+use volume_files::{DirectorySource, ErrorKind, Source};
 
 use crate::backup::images::{Blobs, blobs_in};
 use crate::backup::lock::{Lock, Subject};
@@ -23,7 +27,7 @@ use crate::restic::{Backup, Locked, Repository, Version};
 const COMPONENT: &str = "volume-backup";
 /// Room in a folder, besides the store's size, for the snapshot that follows the volumes.
 const SNAPSHOT_BYTES_MIN: u64 = 64 << 20;
-/// How often a volume is copied if it keeps being moved or restored during the copy.
+/// How often a set is copied if it keeps being moved or restored during the copy.
 const ATTEMPTS_MAX: usize = 3;
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// The time for a prune that is still alive to finish its step, and find its lock broken. It
@@ -45,19 +49,31 @@ pub(crate) fn timeline_tag(timeline: &str) -> String {
 }
 
 impl Backups {
-    /// Saves a PersistentVolume, or with [`IMAGES`] the images, after any other backup of it has
-    /// ended. Returns `None` if there is nothing to save any more.
+    /// Saves the PersistentVolumes of one of [`Facts::sets`](crate::backup::Facts::sets), or with
+    /// [`IMAGES`] alone the images, after any other backup of them has ended. It leaves out what is
+    /// no longer there to save.
     #[tasks::boxed]
     pub async fn save(
         &self,
         catalog: &Catalog,
-        name: &str,
+        names: &[String],
         origin: Origin,
-    ) -> anyhow::Result<Option<Saved>> {
-        let place_id = &catalog.stored.place_id;
-        let lock = Lock::acquire(self.registry.store(), place_id, Subject::Volume(name)).await?;
-        let saved = self.save_locked(catalog, name, origin).await;
-        lock.release().await;
+    ) -> anyhow::Result<Vec<Saved>> {
+        assert!(names.is_sorted(), "locks are taken in one order, which rules out a deadlock");
+        let store = self.registry.store();
+        let mut locks = Vec::new();
+        let save = async {
+            for name in names {
+                let subject = Subject::Volume(name);
+                locks.push(Lock::acquire(store, &catalog.stored.place_id, subject).await?);
+            }
+            self.save_locked(catalog, names, origin).await
+        };
+        let saved = save.await;
+
+        for lock in locks {
+            lock.release().await;
+        }
         saved
     }
 
@@ -68,66 +84,87 @@ impl Backups {
             .await
     }
 
-    /// As [`Self::save`], for a caller that holds the volume's lock.
+    /// As [`Self::save`], for a caller that holds the locks of the volumes.
     #[tasks::boxed]
     pub(crate) async fn save_locked(
         &self,
         catalog: &Catalog,
-        name: &str,
+        names: &[String],
         origin: Origin,
-    ) -> anyhow::Result<Option<Saved>> {
-        if name == IMAGES {
+    ) -> anyhow::Result<Vec<Saved>> {
+        if names == [IMAGES] {
             return self.save_images(catalog, origin).await;
         }
 
-        let read = async || {
-            anyhow::Ok(facts::volume(&self.registry, name).await?.filter(|it| !it.is_excluded))
-        };
         for _ in 0..ATTEMPTS_MAX {
-            let Some(volume) = read().await? else { return Ok(None) };
-
+            let set = self.read_set(names).await?;
+            let Some(first) = set.first() else { return Ok(Vec::new()) };
             ensure!(
-                !volume.is_in_transfer,
+                set.iter().all(|volume| !volume.is_in_transfer && volume.node == first.node),
                 "it is being moved or restored; see `{}`",
                 advice::for_client!("volume ls -A")
             );
-            let copied = self.copy_volume(catalog, &volume, origin).await;
+            let copied = self.copy_volumes(catalog, &set, origin).await;
 
             // A copy of files that were replaced meanwhile must not become the newest version.
-            let is_current = |now: Volume| now.directory == volume.directory && !now.is_in_transfer;
-            if read().await?.is_some_and(is_current) {
+            let now = self.read_set(names).await?;
+            let is_same = |(now, then): (&Volume, &Volume)| {
+                now.directory == then.directory && !now.is_in_transfer
+            };
+            if now.len() == set.len() && now.iter().zip(&set).all(is_same) {
                 let saved = async { add_to_catalog(catalog, copied?, origin).await }.await;
-                self.record(&volume, &saved).await;
-                return saved.map(Some);
+                self.record(&set, &saved).await;
+                return saved;
             }
         }
         bail!("it was moved or restored during each of {ATTEMPTS_MAX} attempts")
     }
 
-    async fn copy_volume(
+    /// Those of these volumes that are still backed up.
+    async fn read_set(&self, names: &[String]) -> anyhow::Result<Vec<Volume>> {
+        let mut set = Vec::new();
+        for name in names {
+            set.extend(facts::volume(&self.registry, name).await?.filter(|it| !it.is_excluded));
+        }
+        Ok(set)
+    }
+
+    /// Copies the volumes of one node, in one pause if the node can. Returns their versions in order.
+    async fn copy_volumes(
         &self,
         catalog: &Catalog,
-        volume: &Volume,
+        set: &[Volume],
         origin: Origin,
-    ) -> anyhow::Result<Saved> {
+    ) -> anyhow::Result<Vec<Saved>> {
         let (_, nodes) = self.running.as_ref().context("`up` is stopped")?;
-        let pause = volume.pause.clone().map_err(anyhow::Error::msg)?;
-        let mut source = nodes.source(&volume.node, &volume.directory, pause).await?;
-        let files = Files {
-            volume: volume.name.clone(),
-            claim: volume.claim.as_ref().map(Key::to_string),
-            source: volume.directory.clone(),
-            ..Files::default()
+        let mut pause = Duration::ZERO;
+        for volume in set {
+            pause = pause.max(volume.pause.clone().map_err(anyhow::Error::msg)?);
+        }
+
+        let node = &set[0].node;
+        let directories = set.iter().map(|volume| volume.directory.clone()).collect();
+        let mut source = match nodes.source_of_set(node, directories, pause).await {
+            Err(error) if error.kind == ErrorKind::Unsupported => {
+                let mut saved = Vec::new();
+                for volume in set {
+                    let mut source = nodes.source(node, &volume.directory, pause).await?;
+                    let files = vec![files_of(volume)];
+                    saved.extend(self.copy(catalog, &mut *source, files, origin).await?);
+                }
+                return Ok(saved);
+            }
+            source => source?,
         };
-        self.copy(catalog, &mut *source, files, origin).await
+
+        let id = Some(catalog::token()?);
+        let set_size = set.len().try_into()?;
+        let files = set.iter().map(|it| Files { set: id.clone(), set_size, ..files_of(it) });
+        self.copy(catalog, &mut *source, files.collect(), origin).await
     }
 
     /// Saves the blobs that this master has. If it lacks some, that is an error all the same.
-    async fn save_images(
-        &self,
-        catalog: &Catalog,
-        origin: Origin,
-    ) -> anyhow::Result<Option<Saved>> {
+    async fn save_images(&self, catalog: &Catalog, origin: Origin) -> anyhow::Result<Vec<Saved>> {
         let recorded = Blobs::recorded(self.registry.store()).await?;
         let (present, lacking) = recorded.partition(&self.images_folder).await?;
         let files =
@@ -135,11 +172,11 @@ impl Backups {
 
         let entries = catalog.stored.entries_of(IMAGES).await?;
         let is_new = catalog::versions(&entries).all(|(_, listed)| listed.source != files.source);
-        let mut saved = None;
+        let mut saved = Vec::new();
         if !present.is_empty() && (lacking.is_empty() || is_new) {
             let mut source = DirectorySource::open(&blobs_in(&self.images_folder)).await?;
-            let copied = self.copy(catalog, &mut source, files, origin).await?;
-            saved = Some(add_to_catalog(catalog, copied, origin).await?);
+            let copied = self.copy(catalog, &mut source, vec![files], origin).await?;
+            saved = add_to_catalog(catalog, copied, origin).await?;
         }
         ensure!(
             lacking.is_empty(),
@@ -171,71 +208,101 @@ impl Backups {
         }
     }
 
-    /// Copies `source` into the timeline's repository, and completes `files` with the result.
-    async fn copy(
+    /// Begins a version in the timeline's repository of `files`, and names that in them.
+    async fn begin_version(
         &self,
         catalog: &Catalog,
-        source: &mut dyn Source,
-        files: Files,
+        files: &mut Files,
         origin: Origin,
-    ) -> anyhow::Result<Saved> {
+    ) -> anyhow::Result<(Backup, Repository)> {
         let store = self.registry.store();
         let mut tags = Vec::from_iter(files.claim.iter().map(|claim| format!("claim={claim}")));
         tags.extend([format!("origin={}", origin.name()), timeline_tag(&catalog.timeline)]);
 
-        let open = async {
-            catalog.ensure_owned().await?;
-            let for_snapshot = SNAPSHOT_BYTES_MIN + store.status().await?.db_size.unsigned_abs();
-            let repositories = self.place.writable_repositories(store).await?;
-            let repositories =
-                repositories.leaving_free(self.spare_bytes.saturating_add(for_snapshot));
-            let folder = repository_folder(catalog, &files.volume).await?;
-            let repository = repositories.open_or_create(&folder).await?;
-            anyhow::Ok((self.begin_backup(&repository, &folder, tags).await?, repository, folder))
-        };
-        let (mut backup, repository, folder) = keeping_alive(source, open).await?;
+        catalog.ensure_owned().await?;
+        let for_snapshot = SNAPSHOT_BYTES_MIN + store.status().await?.db_size.unsigned_abs();
+        let repositories = self.place.writable_repositories(store).await?;
+        let repositories = repositories.leaving_free(self.spare_bytes.saturating_add(for_snapshot));
+        let folder = repository_folder(catalog, &files.volume).await?;
+        let repository = repositories.open_or_create(&folder).await?;
+        let backup = self.begin_backup(&repository, &folder, tags).await?;
+        files.repository = folder;
+        Ok((backup, repository))
+    }
 
-        let copied = volume_files::copy(source, &mut backup, &|_| ()).await;
-        let version = backup.close().await;
+    /// Copies each directory of `source` into its repository, and completes its `files` with the
+    /// result.
+    async fn copy(
+        &self,
+        catalog: &Catalog,
+        source: &mut dyn Source,
+        mut files: Vec<Files>,
+        origin: Origin,
+    ) -> anyhow::Result<Vec<Saved>> {
+        let mut backups = Vec::new();
+        let mut repositories = Vec::new();
+        let copy = async {
+            for files in &mut files {
+                let begin = self.begin_version(catalog, files, origin);
+                let (backup, repository) = keeping_alive(source, begin).await?;
+                backups.push(backup);
+                repositories.push(repository);
+            }
+            anyhow::Ok(volume_files::copy_set(source, &mut backups).await?)
+        };
+        let copied = copy.await;
+
+        let mut versions = Vec::new();
+        for backup in backups {
+            versions.push(backup.close().await);
+        }
 
         // In a bucket the next attempt goes on from what was sent. On a disk it would take the room
         // of other volumes.
         if copied.is_err() && matches!(self.place.location, Location::Folder(_)) {
-            let _ = repository.prune(&[]).await;
+            for (repository, version) in repositories.iter().zip(&versions) {
+                let unlisted = version.as_ref().map(|version| version.id.clone());
+                let _ = repository.prune(unlisted.as_slice()).await;
+            }
         }
 
-        let pause = copied?.state.pause;
-        let Version { id, time, bytes, bytes_added, .. } =
-            version.context("the copy has ended without a version")?;
-        Ok(Saved {
-            files: Files { repository: folder, id, bytes, bytes_added, ..files },
-            time,
-            pause,
-        })
+        let pause = copied?.pause;
+        let mut saved: Vec<Saved> = Vec::new();
+        for (files, version) in files.into_iter().zip(versions) {
+            let Version { id, time, bytes, bytes_added, .. } =
+                version.context("the copy has ended without a version")?;
+            // The first listing has arrived right after the pause, which is the time of them all.
+            let time = saved.first().map_or(time, |first| first.time);
+            saved.push(Saved { files: Files { id, bytes, bytes_added, ..files }, time, pause });
+        }
+        Ok(saved)
     }
 
-    /// Shows an outcome in the log, in an Event and on the volume.
-    async fn record(&self, volume: &Volume, outcome: &anyhow::Result<Saved>) {
+    /// Shows an outcome in the log, in an Event and on each volume.
+    async fn record(&self, set: &[Volume], outcome: &anyhow::Result<Vec<Saved>>) {
         let Some((context, _)) = &self.running else { return };
-        let report = |severity, reason, message| {
-            context.events.report(COMPONENT, &volume.subject, severity, reason, message);
-        };
-        match outcome {
-            Ok(Saved { files, time, pause }) => {
-                let version = format!("{:.8}", files.id);
-                let pause = base::duration::format(*pause);
-                logging::info!(volume = volume.title(), version, pause, "backed up a volume");
-                let message = format!("Saved version {version}; pods were paused for {pause}");
-                report(Severity::Normal, "BackupSaved", message);
-                self.annotate(volume, &|object| volume::record_success(object, *time)).await;
-            }
-            Err(error) => {
-                let cause = format!("{error:#}");
-                let shown = advice::with_missing_flags(&cause);
-                logging::warn!(volume = volume.title(), "a backup failed: {shown}");
-                report(Severity::Warning, "BackupFailed", cause.clone());
-                let now = Timestamp::now();
-                self.annotate(volume, &|object| volume::record_failure(object, now, &cause)).await;
+        for (position, volume) in set.iter().enumerate() {
+            let report = |severity, reason, message| {
+                context.events.report(COMPONENT, &volume.subject, severity, reason, message);
+            };
+            match outcome {
+                Ok(saved) => {
+                    let Saved { files, time, pause } = &saved[position];
+                    let version = format!("{:.8}", files.id);
+                    let pause = base::duration::format(*pause);
+                    logging::info!(volume = volume.title(), version, pause, "backed up a volume");
+                    let message = format!("Saved version {version}; pods were paused for {pause}");
+                    report(Severity::Normal, "BackupSaved", message);
+                    self.annotate(volume, &|object| volume::record_success(object, *time)).await;
+                }
+                Err(error) => {
+                    let cause = format!("{error:#}{}", together_with(set, volume));
+                    let shown = advice::with_missing_flags(&cause);
+                    logging::warn!(volume = volume.title(), "a backup failed: {shown}");
+                    report(Severity::Warning, "BackupFailed", cause.clone());
+                    let now = Timestamp::now();
+                    self.annotate(volume, &|it| volume::record_failure(it, now, &cause)).await;
+                }
             }
         }
     }
@@ -254,9 +321,41 @@ impl Backups {
     }
 }
 
-async fn add_to_catalog(catalog: &Catalog, saved: Saved, origin: Origin) -> anyhow::Result<Saved> {
-    let content = Content::Files(saved.files.clone());
-    catalog.add(Entry::new(&catalog.timeline, origin, saved.time, content)).await?;
+/// What is known of a volume's version before the copy.
+fn files_of(volume: &Volume) -> Files {
+    Files {
+        volume: volume.name.clone(),
+        claim: volume.claim.as_ref().map(Key::to_string),
+        claim_object: volume.claim_object.clone(),
+        source: volume.directory.clone(),
+        ..Files::default()
+    }
+}
+
+/// The end of a failure's message, which tells why a sound volume may fail too.
+fn together_with(set: &[Volume], volume: &Volume) -> String {
+    let others = set.iter().filter(|other| other.name != volume.name);
+    let others: Vec<_> = others.map(Volume::title).collect();
+    if others.is_empty() {
+        return String::new();
+    }
+    format!(
+        "; it is saved only together with {}, unless a claim has the annotation {}: \"false\"",
+        others.join(", "),
+        volume::ENABLED
+    )
+}
+
+/// Lists the versions. A set [counts](catalog::restorable) only once its last entry is there.
+async fn add_to_catalog(
+    catalog: &Catalog,
+    saved: Vec<Saved>,
+    origin: Origin,
+) -> anyhow::Result<Vec<Saved>> {
+    for Saved { files, time, .. } in &saved {
+        let content = Content::Files(files.clone());
+        catalog.add(Entry::new(&catalog.timeline, origin, *time, content)).await?;
+    }
     Ok(saved)
 }
 

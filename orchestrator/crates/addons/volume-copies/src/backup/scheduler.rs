@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use backup_state::catalog::{Catalog, IMAGES};
+use backup_state::catalog::Catalog;
 use backup_state::restored::Restored;
 
 use crate::backup::coverage::UNSAVED_MAX;
@@ -144,34 +144,42 @@ impl Scheduler {
         let outcome = attempt(backups, catalog, &job).await;
         let outcome = outcome.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")));
         match &outcome {
-            Outcome::Failed(cause) if job.name == IMAGES => {
+            Outcome::Failed(cause) if job.is_images() => {
                 logging::warn!("cannot back up the pushed images: {cause}");
                 self.images.lock().failure = Some(cause.clone());
             }
             // Pushes may follow each other for longer than one may stay unsaved.
-            Outcome::Done if job.name == IMAGES => *self.images.lock() = ImagesState::default(),
+            Outcome::Done if job.is_images() => *self.images.lock() = ImagesState::default(),
             _ => {}
         }
-        self.planner.lock().finish(&job.name, &outcome, Timestamp::now());
+        self.planner.lock().finish(&job, &outcome, Timestamp::now());
     }
 }
 
-/// Saves the job's volume, unless another master is saving it or has done so since the plan.
+/// Saves the job's set, unless another master is saving it or has done so since the plan.
 #[tasks::boxed]
 async fn attempt(backups: &Backups, catalog: &Catalog, job: &Job) -> anyhow::Result<Outcome> {
-    let place_id = &catalog.stored.place_id;
-    let lock = Lock::try_acquire(backups.registry.store(), place_id, Subject::Volume(&job.name));
-    let Some(lock) = lock.await? else { return Ok(Outcome::Busy) };
-
+    let store = backups.registry.store();
+    let mut locks = Vec::new();
     let save = async {
-        let entries = catalog.stored.entries_of(&job.name).await?;
-        let newest = entries.iter().rfind(|entry| entry.missing_since.is_none());
-        if newest.map(|entry| entry.sequence) == job.after {
-            backups.save_locked(catalog, &job.name, job.origin).await?;
+        let mut last_entry = None;
+        for name in &job.names {
+            let lock = Lock::try_acquire(store, &catalog.stored.place_id, Subject::Volume(name));
+            let Some(lock) = lock.await? else { return Ok(Outcome::Busy) };
+            locks.push(lock);
+            let entries = catalog.stored.entries_of(name).await?;
+            last_entry = last_entry.max(entries.last().map(|entry| entry.sequence));
+        }
+
+        if last_entry == job.after {
+            backups.save_locked(catalog, &job.names, job.origin).await?;
         }
         Ok(Outcome::Done)
     };
     let outcome = save.await;
-    lock.release().await;
+
+    for lock in locks {
+        lock.release().await;
+    }
     outcome
 }

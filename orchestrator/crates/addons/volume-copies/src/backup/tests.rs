@@ -47,7 +47,7 @@ fn save(facts: &mut Facts, minute: i64) {
 fn due(planner: &mut Planner, facts: &Facts, minute: i64) -> Option<Origin> {
     planner.observe(facts, "own", at(minute));
     let job = planner.start(hourly().as_ref(), at(minute)).pop()?;
-    planner.finish(&job.name, &Outcome::Busy, at(minute));
+    planner.finish(&job, &Outcome::Busy, at(minute));
     Some(job.origin)
 }
 
@@ -63,7 +63,8 @@ fn health(facts: &mut Facts, minute: i64) -> Health {
     };
     let coverage =
         Coverage { place: "/b/", policy: &policy, facts, reports: &[].into(), now: at(minute) };
-    coverage.findings().iter().find(|it| it.subject == Subject::Volumes).unwrap().health
+    let findings = coverage.findings().into_iter().filter(|it| it.subject == Subject::Volumes);
+    findings.map(|it| it.health).min().unwrap()
 }
 
 #[test]
@@ -141,5 +142,95 @@ fn hanging_backups_of_one_namespace_leave_slots_for_another() {
     assert_eq!(planner.start(None, at(1)).len(), 4);
 
     planner.observe(&cluster(&[&["a"; 20][..], &["b"]].concat()), "own", at(2));
-    assert_eq!(Vec::from_iter(planner.start(None, at(2)).into_iter().map(|job| job.name)), ["20"]);
+    assert_eq!(
+        Vec::from_iter(planner.start(None, at(2)).into_iter().map(|job| job.names)),
+        [["20"]]
+    );
+}
+
+/// Four volumes whose claims are named as they are. Each word of `pods` is the claims of one pod.
+fn workload(pods: &str) -> Facts {
+    let mut facts = cluster(&["a"; 4]);
+    for volume in &mut facts.volumes {
+        volume.claim = Some(Key::namespaced("a", &volume.name));
+    }
+    let claims =
+        |pod: &str| pod.chars().map(|name| Key::namespaced("a", name.to_string())).collect();
+    facts.claims_of_pods = pods.split_whitespace().map(claims).collect();
+    facts
+}
+
+/// Lists a version of each of the volumes in `names`, as one set or without one.
+fn save_all(facts: &mut Facts, names: &str, is_set: bool) {
+    let set = is_set.then(|| facts.entries.len().to_string());
+    for name in names.chars() {
+        let files = Files {
+            volume: name.to_string(),
+            source: facts.volumes[0].directory.clone(),
+            set: set.clone(),
+            set_size: names.len().try_into().unwrap(),
+            ..Files::default()
+        };
+        let entry = Entry::new("own", Origin::Request, at(1), Content::Files(files));
+        facts.entries.push(Entry { sequence: facts.entries.len() as u64, ..entry });
+    }
+}
+
+/// The sets that are due at minute 2, each as one word.
+fn due_sets(facts: &Facts) -> String {
+    let mut planner = Planner::default();
+    planner.observe(facts, "own", at(2));
+    let jobs = planner.start(hourly().as_ref(), at(2));
+    assert_eq!(planner.start(hourly().as_ref(), at(2)), []);
+    jobs.iter().map(|job| job.names.concat()).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn the_claims_of_pods_that_share_one_are_one_job() {
+    type Change = fn(&mut Facts);
+    let cases: [(&str, Change, &str); 6] = [
+        ("", |_| (), "0 1 2 3"),
+        ("10 23", |_| (), "01 23"),
+        ("03 31 2", |_| (), "013 2"),
+        ("03 31 2", |it| it.volumes[3].is_excluded = true, "0 1 2"),
+        ("01", |it| it.volumes[1].node = "other".into(), "0 1 2 3"),
+        ("01", |it| it.volumes[1].is_in_transfer = true, "2 3"),
+    ];
+    for (pods, change, expected) in cases {
+        let mut facts = workload(pods);
+        change(&mut facts);
+        assert_eq!(due_sets(&facts), expected, "{pods}");
+    }
+}
+
+#[test]
+fn a_set_outlasts_its_pod_until_another_pod_takes_a_part_of_it() {
+    for (pods, expected) in [("", "01"), ("0", "0")] {
+        let mut facts = workload(pods);
+        for names in ["01", "2", "3"] {
+            save_all(&mut facts, names, true);
+        }
+        facts.volumes[0].failure = Some((at(1), "no room".into()));
+        assert_eq!(due_sets(&facts), expected);
+    }
+}
+
+#[test]
+fn claims_of_one_pod_count_as_saved_only_by_one_whole_set() {
+    type Change = fn(&mut Facts);
+    let cases: [(Change, &str, Health); 5] = [
+        (|_| (), "", Health::Ok),
+        (|it| save_all(it, "1", true), "0123", Health::Warning),
+        // A node of release 0.3.0 would make the same versions again.
+        (|it| save_all(it, "0123", false), "", Health::Warning),
+        (|it| it.entries.truncate(3), "0123", Health::Warning),
+        (|it| it.entries[3].missing_since = Some(0), "0123", Health::Problem),
+    ];
+    for (nth, (change, due, expected)) in cases.into_iter().enumerate() {
+        let mut facts = workload("0123");
+        save_all(&mut facts, "0123", true);
+        change(&mut facts);
+        assert_eq!(due_sets(&facts), due, "case {nth}");
+        assert_eq!(health(&mut facts, 2), expected, "case {nth}");
+    }
 }

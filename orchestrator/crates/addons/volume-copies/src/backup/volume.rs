@@ -8,6 +8,7 @@ use api::{Key, Object, volume_requests};
 use controller_runtime::local_path;
 use controller_runtime::view::{ObjectRef, PersistentVolume, PersistentVolumeClaim};
 use jiff::Timestamp;
+use serde_json::{Value, json};
 use volume_files::limits::{PAUSE_DEFAULT, PAUSE_MAX};
 
 /// The annotation of a claim that limits how long a backup freezes its pods.
@@ -16,6 +17,8 @@ const PAUSE: &str = "orchestrator.local/backup-pause";
 pub(crate) const FAILURE: &str = "orchestrator.local/backup-failure";
 
 const CAUSE_CHARS_MAX: usize = 1000;
+/// Each entry of the catalog holds its claim, and one transaction of the store holds several entries.
+const CLAIM_BYTES_MAX: usize = 64 << 10;
 
 /// A volume of the built-in provisioner.
 #[derive(Debug, Clone)]
@@ -26,6 +29,8 @@ pub struct Volume {
     pub claim: Option<Key>,
     /// Whether that claim exists.
     pub is_bound: bool,
+    /// That claim, for [`Files::claim_object`](backup_state::catalog::Files::claim_object).
+    pub(crate) claim_object: Option<Value>,
     /// Whether backups skip the volume: its claim opts out, or its files are about to be deleted.
     pub is_excluded: bool,
     /// The value of its annotation [`LAST_BACKUP`].
@@ -76,6 +81,7 @@ impl Volume {
             name: volume.meta.name.clone(),
             claim: volume.claim(),
             is_bound: claim.is_some(),
+            claim_object: None,
             is_excluded: is_doomed || annotation(ENABLED) == Some("false"),
             last_backup: volume.meta.annotation(LAST_BACKUP).map(str::to_owned),
             failure: failure.map(|(time, cause)| (time, cause.to_owned())),
@@ -93,6 +99,26 @@ impl Volume {
     pub fn title(&self) -> String {
         self.claim.as_ref().map_or_else(|| self.name.clone(), Key::to_string)
     }
+
+    pub(crate) fn namespace(&self) -> Option<&str> {
+        self.claim.as_ref()?.namespace.as_deref()
+    }
+}
+
+/// What a version keeps of its claim; `None` if that is too large.
+pub(crate) fn claim_object(claim: &Object) -> Option<Value> {
+    let object = json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "metadata": {
+            "name": claim.name(),
+            "namespace": claim.namespace(),
+            "labels": claim.get("/metadata/labels"),
+            "annotations": claim.get("/metadata/annotations"),
+        },
+        "spec": claim.get("/spec"),
+    });
+    (object.to_string().len() <= CLAIM_BYTES_MAX).then_some(object)
 }
 
 fn parse_pause(text: &str) -> Result<Duration, String> {
@@ -136,8 +162,6 @@ pub(crate) fn clear_failure(volume: &mut Object) {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use serde_json::{Value, json};
-
     use super::*;
 
     pub(crate) fn volume(policy: &str, claim: Option<(&str, Value)>) -> Volume {

@@ -200,7 +200,7 @@ impl Mover {
     }
 
     /// Why no attempt may begin for a volume now.
-    fn queued(&self, volume: &Volume, group: &[Volume]) -> Option<String> {
+    pub(crate) fn queued(&self, volume: &Volume, group: &[Volume]) -> Option<String> {
         if volume.open_request().is_none() || volume.active_status().is_some() {
             return None;
         }

@@ -11,6 +11,7 @@ mod facts;
 mod write;
 mod prepare;
 mod backups;
+mod choose;
 mod place;
 mod copy;
 mod patient;

@@ -25,8 +25,17 @@ impl Mover {
     /// Runs [`Task::Prepare`].
     pub(crate) async fn prepare(&self, facts: &Facts, api: &Api) -> Result<Next, Error> {
         let request = facts.volume.request.clone().unwrap_or_default();
-        let transfers = match self.find_sources(facts, &request, api).await {
-            Ok(transfers) => transfers,
+        let find = async {
+            self.check_preconditions(facts, &request, api).await?;
+            // Only the catalog tells which volumes a restore brings along.
+            let fellows = self.fellows(&facts.volume, &request).await?;
+            let group = self.group_with(&facts.group, &facts.volume, &fellows);
+            let facts = Facts { group, ..facts.clone() };
+            let transfers = self.find_sources(&facts, &request).await?;
+            TaskResult::Ok((fellows, facts.group, transfers))
+        };
+        let (fellows, group, transfers) = match find.await {
+            Ok(found) => found,
             Err(outcome) => return self.conclude(facts, &Task::Prepare, outcome, api).await,
         };
 
@@ -38,7 +47,12 @@ impl Mover {
             |now: &Facts| now.group == facts.group && plan::plan(now) == Step::Run(Task::Prepare);
         let Some(facts) = again.filter(is_same) else { return Ok(Next::After(Duration::ZERO)) };
 
-        let outcome = self.place(&facts, &request, transfers, api).await;
+        let facts = Facts { group, ..facts };
+        let to = request.to.clone().or_else(|| self.node_of_fellows(&facts.volume, &fellows));
+        let outcome = match self.queued(&facts.volume, &facts.group) {
+            Some(why) => Outcome::Waiting(why),
+            None => self.place(&facts, &Request { to, ..request }, transfers, api).await,
+        };
         self.conclude(&facts, &Task::Prepare, outcome, api).await
     }
 
@@ -92,14 +106,12 @@ impl Mover {
         Outcome::Prepared { node, transfers }
     }
 
-    /// Checks the request's preconditions, and returns a transfer without a path for each volume of
-    /// the group.
-    async fn find_sources(
+    async fn check_preconditions(
         &self,
         facts: &Facts,
         request: &Request,
         api: &Api,
-    ) -> TaskResult<Vec<Transfer>> {
+    ) -> TaskResult<()> {
         let volume = &facts.volume;
         if request.action == Action::RecoverIfLost {
             self.ensure_no_newer_files(volume).await?;
@@ -122,6 +134,11 @@ impl Mover {
             }
             Action::Restore | Action::RecoverIfLost => {}
         }
+        Ok(())
+    }
+
+    /// A transfer without a path for each volume of the group.
+    async fn find_sources(&self, facts: &Facts, request: &Request) -> TaskResult<Vec<Transfer>> {
         if let Some(transfers) = plan::known_transfers(facts) {
             return Ok(transfers);
         }
@@ -196,9 +213,9 @@ impl Mover {
     pub(crate) async fn open_backup(
         &self,
         backup: &Backup,
-        _request: &Request,
+        request: &Request,
     ) -> TaskResult<crate::restic::Restore> {
-        let opened = self.sources().await?.read(&backup.volume, &backup.version).await;
+        let opened = self.sources_of(request).await?.read(&backup.volume, &backup.version).await;
         opened.map_err(|error| restore_failure(backup, error))
     }
 

@@ -30,11 +30,17 @@ impl Cutoff {
             Self::At { revision, .. } => entry.revision <= *revision,
         };
         let included = catalog::versions(entries).filter(|(entry, _)| is_included(entry));
-        let mut versions =
-            BTreeMap::from_iter(included.map(|(_, it)| (it.volume.clone(), it.id.clone())));
-        if let Self::At { named, .. } = self {
-            versions.extend(named.clone());
+        let included = catalog::restorable(included).into_iter();
+        let mut versions: BTreeMap<_, _> =
+            included.map(|(_, it)| (it.volume.clone(), it.id.clone())).collect();
+        let Self::At { named, .. } = self else { return versions };
+
+        // A named version gives way only if the catalog knows that it cannot be restored.
+        let mut spoiled: BTreeSet<_> = catalog::versions(entries).map(|(_, it)| &it.id).collect();
+        for (_, files) in catalog::restorable(catalog::versions(entries)) {
+            spoiled.remove(&files.id);
         }
+        versions.extend(named.clone().into_iter().filter(|(_, id)| !spoiled.contains(id)));
         versions
     }
 }

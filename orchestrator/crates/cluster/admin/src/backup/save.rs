@@ -1,6 +1,7 @@
 //! `orchestrator snapshot save`: first the volumes and images, then the snapshot that names their
 //! versions. Whatever fails, the snapshot is saved if it can be.
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,14 +16,18 @@ use bucket::Location;
 use host::absolute;
 use store_client::Store;
 use tasks::Tasks;
+use volume_copies::backup::volume::Volume;
 use volume_copies::backup::{Backups, Facts, Refused, Saved};
 
 use crate::backup::master::{self, Master, list_snapshot};
 use crate::backup::{Save, print};
 use crate::datastore::maintenance;
 
-const VOLUMES_AT_ONCE: usize = 4;
+const SETS_AT_ONCE: usize = 4;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The volumes of a set, by name, as messages call them.
+type Titles = BTreeMap<String, String>;
 
 /// One run of the command.
 struct Saving<'a> {
@@ -137,11 +142,9 @@ impl Saving<'_> {
         let facts = Facts::read(&backups.registry, place_id).await?;
         let newest = facts.newest();
 
-        let mut included =
-            Vec::from_iter(facts.volumes.iter().filter(|volume| !volume.is_excluded));
-        for volume in
-            included.extract_if(.., |it| it.is_in_transfer && newest.contains_key(&*it.name))
-        {
+        let mut sets = facts.sets();
+        let waits = |it: &&Volume| it.is_in_transfer && newest.contains_key(&*it.name);
+        for volume in sets.extract_if(.., |set| set.iter().all(waits)).flatten() {
             print(&format!(
                 "{}: skipped, as it waits for a move or restore; its last version is in timeline {}",
                 volume.title(),
@@ -149,34 +152,35 @@ impl Saving<'_> {
             ))?;
         }
 
-        let mut items =
-            Vec::from_iter(included.iter().map(|volume| (volume.name.as_str(), volume.title())));
-        if !self.is_beside_up && !items.is_empty() {
+        let mut sets: Vec<_> = sets.iter().map(|set| titles_of(set)).collect();
+        if !self.is_beside_up && !sets.is_empty() {
             print(
                 "warning: `up` is stopped, so the snapshot names the last versions of the volumes",
             )?;
-            items.clear();
+            sets.clear();
         }
         if !facts.blobs.is_empty() {
-            items.push((IMAGES, IMAGES.to_owned()));
+            sets.push(Titles::from([(IMAGES.to_owned(), IMAGES.to_owned())]));
         }
 
-        let saves = stream::iter(&items).map(async |(name, title)| {
+        let saves = stream::iter(&sets).map(async |set| {
             let saved = match catalog {
-                Ok(catalog) => save_volume(backups, catalog, name, title, Origin::Snapshot).await,
+                Ok(catalog) => save_set(backups, catalog, set, Origin::Snapshot).await,
                 Err(error) => Err(anyhow::anyhow!("{error:#}")),
             };
-            (name, title, saved)
+            (set, saved)
         });
-        let mut saves = saves.buffer_unordered(VOLUMES_AT_ONCE);
+        let mut saves = saves.buffer_unordered(SETS_AT_ONCE);
         let mut failures = Vec::new();
-        while let Some((name, title, saved)) = saves.next().await {
+        while let Some((set, saved)) = saves.next().await {
             let Err(error) = saved else { continue };
-            let last = newest.get(name).map(|(entry, files)| {
-                format!("; its last version is {:.8} of {:.0}", files.id, entry.time)
-            });
-            print(&format!("{title} FAILED: {error:#}{}", last.unwrap_or_default()))?;
-            failures.push(format!("{title} is not backed up"));
+            for (name, title) in set {
+                let last = newest.get(&**name).map(|(entry, files)| {
+                    format!("; its last version is {:.8} of {:.0}", files.id, entry.time)
+                });
+                print(&format!("{title} FAILED: {error:#}{}", last.unwrap_or_default()))?;
+                failures.push(format!("{title} is not backed up"));
+            }
         }
         Ok(failures)
     }
@@ -291,15 +295,34 @@ async fn upload(backups: &Backups, path: &Path, name: String) -> anyhow::Result<
     Ok(Some(name))
 }
 
-/// Saves one volume, and prints its version. Returns false if the volume has just been deleted.
+fn titles_of(set: &[&Volume]) -> Titles {
+    set.iter().map(|volume| (volume.name.clone(), volume.title())).collect()
+}
+
+/// Saves a volume with the others of its set, and prints their versions. Returns false if the volume
+/// has just been deleted.
 pub(crate) async fn save_volume(
     backups: &Backups,
     catalog: &Catalog,
     name: &str,
-    title: &str,
     origin: Origin,
 ) -> anyhow::Result<bool> {
-    let mut save = backups.save(catalog, name, origin);
+    let facts = Facts::read(&backups.registry, Some(&catalog.stored.place_id)).await?;
+    let mut sets = facts.sets().into_iter().map(|set| titles_of(&set));
+    let Some(set) = sets.find(|set| set.contains_key(name)) else { return Ok(false) };
+    let saved = save_set(backups, catalog, &set, origin).await?;
+    Ok(saved.iter().any(|saved| saved.files.volume == name))
+}
+
+/// Saves one set, and prints its versions.
+async fn save_set(
+    backups: &Backups,
+    catalog: &Catalog,
+    set: &Titles,
+    origin: Origin,
+) -> anyhow::Result<Vec<Saved>> {
+    let names: Vec<_> = set.keys().cloned().collect();
+    let mut save = backups.save(catalog, &names, origin);
     let mut waited = Duration::ZERO;
     let saved = loop {
         if let Ok(saved) = tokio::time::timeout(PROGRESS_INTERVAL, &mut save).await {
@@ -308,16 +331,20 @@ pub(crate) async fn save_volume(
         waited += PROGRESS_INTERVAL;
         let waited = base::duration::format(waited);
         let cause = "it is large, its pod's hook runs, or another backup of it comes first";
-        writeln!(std::io::stderr(), "{title}: not done after {waited}; {cause}")?;
+        for title in set.values() {
+            writeln!(std::io::stderr(), "{title}: not done after {waited}; {cause}")?;
+        }
     };
 
-    let Some(Saved { files, pause, .. }) = saved else { return Ok(false) };
-    print(&format!(
-        "{title}: version {:.8}, {} with {} new, paused for {}",
-        files.id,
-        size::decimal(files.bytes),
-        size::decimal(files.bytes_added),
-        base::duration::format(pause),
-    ))?;
-    Ok(true)
+    for Saved { files, pause, .. } in &saved {
+        print(&format!(
+            "{}: version {:.8}, {} with {} new, paused for {}",
+            set[&files.volume],
+            files.id,
+            size::decimal(files.bytes),
+            size::decimal(files.bytes_added),
+            base::duration::format(*pause),
+        ))?;
+    }
+    Ok(saved)
 }

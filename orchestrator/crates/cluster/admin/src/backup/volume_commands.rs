@@ -150,7 +150,7 @@ impl Cluster {
 
         let failed = || format!("{title} is not backed up");
         let catalog = backups.open_for_command().await.with_context(failed)?;
-        let saved = save_volume(&backups, &catalog, &volume.name, &title, Origin::Request).await;
+        let saved = save_volume(&backups, &catalog, &volume.name, Origin::Request).await;
         master::stop(&tasks).await;
         ensure!(saved.with_context(failed)?, "{title} has just been deleted");
         master::prune_unless_up_does(&backups, &catalog).await

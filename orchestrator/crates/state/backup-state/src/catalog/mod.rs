@@ -21,6 +21,7 @@
 //! A timeline deletes only data that it has written, and that no other timeline lists.
 
 mod entry;
+mod sets;
 mod heartbeat;
 pub mod retention;
 mod stored;
@@ -37,6 +38,7 @@ pub use self::heartbeat::{
     HEAD_START_MAX, HEARTBEAT_INTERVAL, Heartbeat, Positions, TICK_INTERVAL,
 };
 pub use self::mirror::{Mirror, TIMELINES};
+pub use self::sets::{Version, newest_for, restorable};
 use self::stored::{Head, Phase};
 pub use self::stored::{RestoredFrom, Stored};
 

@@ -333,6 +333,12 @@ pub(crate) fn switched(member: &Volume, status: &Status) -> Option<Volume> {
     Some(after)
 }
 
+/// Whether two requests for claims of one set ask for the same backup.
+pub(crate) fn is_same_restore(one: &Request, other: &Request) -> bool {
+    let is_by_time = |it: &Request| it.action == Action::Restore && it.version.is_none();
+    is_by_time(one) && is_by_time(other) && one.at == other.at && one.location == other.location
+}
+
 /// The step for an open request that has no attempt under way.
 fn begin(facts: &Facts, request: &Request) -> Step {
     let volume = &facts.volume;
@@ -451,6 +457,18 @@ fn switch(facts: &Facts, status: &Status) -> Step {
             // If the lost machine returns, its files may be newer than the backup.
             if action(&facts.volume) == Some(Action::RecoverIfLost) {
                 after.old_copies.clone_from(&member.old_copies);
+            }
+
+            // Its own request would restore all of them a second time.
+            if let (Some(own), Some(ours)) = (member.open_request(), &facts.volume.request)
+                && member.name != facts.volume.name
+                && member.active_status().is_none()
+                && is_same_restore(own, ours)
+            {
+                let Status { node, transfers, .. } = status.clone();
+                let id = own.id.clone();
+                let phase = Phase::Succeeded;
+                after.status = Some(Status { id, phase, node, transfers, ..Status::default() });
             }
             return write(member, after);
         }

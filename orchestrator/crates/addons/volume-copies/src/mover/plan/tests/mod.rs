@@ -283,3 +283,38 @@ fn a_request_that_would_do_harm_fails_before_anything_is_copied() {
         assert!(step.starts_with(expected), "{action:?}: {step}");
     }
 }
+
+#[test]
+fn a_restore_answers_the_same_request_of_a_volume_that_it_brings_along() {
+    let restore =
+        |id: &str, at| Request { id: id.into(), action: Action::Restore, at, ..Request::default() };
+    let transfer = |name: &str| Transfer {
+        volume: name.into(),
+        path: format!("/storage/{name}_n_c_7"),
+        ..Transfer::default()
+    };
+    let status = Status {
+        id: "1".into(),
+        phase: Phase::Switching,
+        node: "a".into(),
+        transfers: VOLUMES.map(transfer).into(),
+        ..Status::default()
+    };
+    let asked = Volume {
+        name: VOLUMES[0].into(),
+        request: Some(restore("1", None)),
+        status: Some(status),
+        ..Volume::default()
+    };
+
+    for (at, is_answered) in [(None, true), (Some(jiff::Timestamp::UNIX_EPOCH), false)] {
+        let request = Some(restore("2", at));
+        let fellow = Volume { name: VOLUMES[1].into(), request, ..Volume::default() };
+        let group = vec![fellow, asked.clone()];
+        let Step::Write(change) = plan(&Facts { volume: asked.clone(), group, ..Facts::default() })
+        else {
+            panic!("it is not switched");
+        };
+        assert_eq!((change.1.node(), change.1.open_request().is_none()), ("a", is_answered));
+    }
+}
