@@ -60,7 +60,7 @@ pub(super) const FLAGS: &Table = &[
     ("hostname-override", "use --node-name"),
     ("quota-backend-bytes", "use --store-quota"),
     // Of the program `store`.
-    ("backup-retention", "use --continuous-backup-retention"),
+    ("backup-retention", "use --backup-keep"),
     (
         "backup-s3-virtual-hosted",
         "use --backup-s3-bucket-lookup-type dns, and an endpoint without the bucket",

@@ -123,7 +123,7 @@ const SECTIONS: [(&str, &str); 21] = [
     ("Store", "store-* compaction-interval history-retention secrets-encryption"),
     (
         "Backups, and restoring from them",
-        "backup-url backup-passphrase-file continuous-backup* volume-backup* restore-*",
+        "backup-url backup-keep backup-passphrase-file continuous-backup* volume-backup* restore-*",
     ),
     ("Backups in S3", "backup-s3-*"),
     ("Snapshots", "etcd-disable-snapshots etcd-snapshot-*"),

@@ -5,9 +5,9 @@
 //! describe: the settings are kept by the modules `settings` of `up` and of `backup-state`.
 
 /// Backups, which no forgotten flag may end.
-const BACKUP: &str = "backup-url backup-passphrase-file backup-s3-endpoint backup-s3-region \
-    backup-s3-bucket-lookup-type backup-s3-skip-ssl-verify continuous-backup-retention \
-    volume-backup-* etcd-snapshot-* etcd-s3*";
+const BACKUP: &str = "backup-url backup-keep backup-passphrase-file backup-s3-endpoint \
+    backup-s3-region backup-s3-bucket-lookup-type backup-s3-skip-ssl-verify \
+    continuous-backup-retention volume-backup-* etcd-snapshot-* etcd-s3*";
 /// What running pods and stored data depend on.
 const OF_CLUSTER: &str = "cluster-cidr service-cidr pod-network vxlan-port wireguard-port \
     no-network api-vip profile secrets-encryption store-quota";

@@ -6,6 +6,7 @@
 
 mod continuous;
 mod volumes;
+mod retention;
 mod shared;
 mod shown;
 
@@ -19,7 +20,6 @@ use serde::{Deserialize, Serialize};
 use url::Url;
 
 use api::schedule::Schedule;
-use backup_state::catalog::retention::Retention;
 use bucket::s3::{self, AccessKey, Bucket, Credentials, Environment, KeyFile, Role, Sensitive};
 use host::absolute;
 use volume_copies::backup::Policy;
@@ -29,7 +29,6 @@ use crate::duration;
 const CONFIG_VARIABLE: &str = "ORCHESTRATOR_CONFIG";
 const CONFIG_DEFAULT: &str = "/etc/orchestrator/config.yaml";
 const CRON: &str = "0 */12 * * *";
-const RETENTION: usize = 5;
 const S3_TIMEOUT: Duration = Duration::from_secs(300);
 /// How the names of servers begin and end that refuse a bucket in the path: Alibaba's and Tencent's.
 const VIRTUAL_HOSTED_ONLY: [(&str, &str); 3] =
@@ -101,8 +100,14 @@ pub struct SnapshotFlags {
     /// How the names of scheduled snapshots begin [default: etcd-snapshot]
     #[arg(long, value_name = "NAME", value_parser = base_name)]
     etcd_snapshot_name: Option<String>,
-    /// Scheduled snapshots of each master to keep; 0 keeps all [default: 5]
-    #[arg(long, value_name = "COUNT")]
+    /// How far back objects, volumes and images can be restored, such as 30d. After a day one
+    /// version a day stays, and after 30 days one a week [default: with --backup-url 7d, and at
+    /// least 24 versions and 5 snapshots]
+    #[arg(long, value_name = "DURATION", value_parser = retention::period)]
+    backup_keep: Option<Duration>,
+    /// Scheduled snapshots of each master to keep, in place of --backup-keep; 0 keeps all [default:
+    /// 5]
+    #[arg(long, value_name = "COUNT", hide = true)]
     etcd_snapshot_retention: Option<usize>,
     /// Scheduled snapshots to keep in S3 [default: --etcd-snapshot-retention]
     #[arg(long, value_name = "COUNT", hide = true)]
@@ -146,6 +151,10 @@ impl SnapshotFlags {
                 || self.continuous.continuous_backup_retention.is_none(),
             "--continuous-backup-retention needs --continuous-backup or --backup-url"
         );
+        ensure!(
+            self.backup_keep.is_none() || proposed.has_place(),
+            "--backup-keep needs --backup-url"
+        );
         let is_scheduled = policy.snapshot_schedule.is_some() || policy.volume_schedule.is_some();
         if is_scheduled || policy.is_continuous {
             proposed.places.place(data_dir)?;
@@ -161,18 +170,13 @@ impl SnapshotFlags {
 
     /// What is saved when, and how long it is kept.
     pub fn policy(&self, is_store_remote: bool) -> anyhow::Result<Policy> {
-        let in_s3 = if self.places.has_s3() { self.etcd_s3_retention } else { None };
         Ok(Policy {
             is_continuous: self.is_continuous() && !is_store_remote,
             has_volumes: self.places.has_volumes(),
             is_place_shared: self.places.save_everything == Some(true),
             snapshot_schedule: self.schedule(is_store_remote)?,
             volume_schedule: self.volume_schedule()?,
-            retention: Retention {
-                snapshots: in_s3.unwrap_or_else(|| self.retention()),
-                versions: self.volume_retention(),
-                duration: self.continuous.retention(),
-            },
+            retention: self.retention(),
         })
     }
 
@@ -193,10 +197,6 @@ impl SnapshotFlags {
 
     pub fn name(&self) -> &str {
         self.etcd_snapshot_name.as_deref().unwrap_or("etcd-snapshot")
-    }
-
-    pub fn retention(&self) -> usize {
-        self.etcd_snapshot_retention.unwrap_or(RETENTION)
     }
 }
 

@@ -285,7 +285,7 @@ fn usage(facts: &Facts, deletions: &BTreeMap<String, u64>) -> Usage {
     }
     for volume in &facts.volumes {
         gone.remove(&*volume.name);
-        if volume.has_request || volume.failure.is_some() {
+        if volume.has_request {
             protected.insert(volume.name.clone());
         }
     }

@@ -1,7 +1,5 @@
 //! What is due, and what `status` says, for the same facts.
 
-use std::time::Duration;
-
 use jiff::Timestamp;
 
 use api::Key;
@@ -59,7 +57,7 @@ fn health(facts: &mut Facts, minute: i64) -> Health {
         is_place_shared: true,
         snapshot_schedule: None,
         volume_schedule: hourly(),
-        retention: Retention { snapshots: 1, versions: 1, duration: Duration::ZERO },
+        retention: Retention::default(),
     };
     let coverage =
         Coverage { place: "/b/", policy: &policy, facts, reports: &[].into(), now: at(minute) };

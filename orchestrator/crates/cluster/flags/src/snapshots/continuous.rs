@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::Places;
 use bucket::Location;
 
-const RETENTION: Duration = Duration::from_hours(24);
 /// A request that hangs holds up all later changes.
 const CHANGES_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -23,8 +22,8 @@ pub struct ContinuousFlags {
     #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
     #[arg(hide_possible_values = true)]
     pub(super) continuous_backup: Option<bool>,
-    /// How far back a restore can go [default: 24h]
-    #[arg(long, value_name = "DURATION", value_parser = retention)]
+    /// How far back the objects can be restored, in place of --backup-keep [default: 24h]
+    #[arg(long, value_name = "DURATION", value_parser = super::retention::period, hide = true)]
     pub(super) continuous_backup_retention: Option<Duration>,
     /// When all machines are lost: restore the cluster from this folder or s3://BUCKET/FOLDER,
     /// unless the data directory holds one. New backups go to a timeline of their own there, or to
@@ -43,17 +42,7 @@ pub struct ContinuousFlags {
     pub restore_timeline: Option<String>,
 }
 
-fn retention(text: &str) -> Result<Duration, &'static str> {
-    let duration = base::duration::parse(text).filter(|duration| !duration.is_zero());
-    duration.ok_or("expected a duration such as 36h or 30d")
-}
-
 impl ContinuousFlags {
-    /// How far back every moment can be restored.
-    pub(super) fn retention(&self) -> Duration {
-        self.continuous_backup_retention.unwrap_or(RETENTION)
-    }
-
     pub(super) fn check(&self, is_store_remote: bool) -> anyhow::Result<()> {
         ensure!(
             !is_store_remote || self.restore_from.is_none(),
@@ -173,6 +162,8 @@ mod tests {
             ("--restore-from /f", true, "leave out --store-endpoints"),
             ("--restore-from s3:///f", false, "s3://BUCKET/FOLDER"),
             ("--restore-to 10m", false, "--restore-from"),
+            ("--backup-keep 30", false, "such as 36h"),
+            ("--backup-keep 30d", false, "needs --backup-url"),
             ("--continuous-backup-retention 0", false, "such as 36h"),
             ("--continuous-backup-retention 1h", false, "needs --continuous-backup"),
             ("--continuous-backup --etcd-disable-snapshots --etcd-s3", false, "--etcd-s3-bucket"),

@@ -15,6 +15,7 @@ use serde_json::Value;
 use backup_state::settings::{EVERYTHING, Local, PLACE, Values};
 use host::absolute;
 
+use super::retention::PARTS;
 use super::shown::{flag_of, stored_name};
 use super::{Places, SnapshotFlags, is_none};
 
@@ -114,7 +115,8 @@ impl SnapshotFlags {
         let effective = effective_values(local);
         let Some(given) = &local.given else { return Vec::new() };
         let overruled = given.iter().filter(|(flag, value)| effective.get(*flag) != Some(value));
-        let mut flags = Vec::from_iter(overruled.map(|(flag, _)| match flag.as_str() {
+        let mut flags = Vec::from_iter(overruled.map(|(flag, value)| match flag.as_str() {
+            flag if PARTS.contains(&flag) && value.is_null() => "--backup-keep".to_owned(),
             flag if ENCRYPTS.contains(&flag) => "--backup-passphrase-file".to_owned(),
             flag if given.contains_key(EVERYTHING)
                 && (flag == EVERYTHING || PLACE.contains(&flag)) =>
@@ -246,6 +248,9 @@ impl SnapshotFlags {
             Some(_) if !values.contains_key(DIR) => reset.push(DIR),
             _ => {}
         }
+        if self.backup_keep.is_some() {
+            reset.extend(PARTS.into_iter().filter(|flag| !values.contains_key(*flag)));
+        }
         if ends_passphrase {
             reset.extend([PASSPHRASE].into_iter().chain(ENCRYPTS));
         }
@@ -350,7 +355,8 @@ mod tests {
             "{} {} {} {:?}",
             place.url(),
             policy.is_continuous,
-            policy.retention.versions,
+            // A flag's 0 keeps all.
+            policy.retention.versions.count % usize::MAX,
             place.protection
         )
     }
@@ -375,6 +381,33 @@ mod tests {
             let (_, local) = after(starts);
             assert_eq!(summary(&options("").in_effect(&local).unwrap()), expected, "{starts:?}");
             assert!(!Value::Object(local.cluster).to_string().contains("hush"));
+        }
+    }
+
+    #[test]
+    fn one_flag_sets_all_retention_and_the_flags_of_the_parts_keep_their_meaning() {
+        let url = "--backup-url /a";
+        let parts = "--backup-url /a --volume-backup-retention 2 --etcd-snapshot-retention 3";
+        // The count and the days of snapshots and of versions, and the days of changes.
+        for (starts, expected) in [
+            (&[url][..], [(5, 7), (24, 7), (0, 7)]),
+            (&["--etcd-snapshot-dir /a"], [(5, 0), (5, 0), (0, 1)]),
+            (&[url, "--backup-keep 30d", ""], [(0, 30), (0, 30), (0, 30)]),
+            (&[url, "--continuous-backup-retention 2d"], [(5, 0), (48, 0), (0, 2)]),
+            (&[parts, ""], [(3, 0), (2, 0), (0, 1)]),
+            (&[parts, "--backup-keep 30d"], [(0, 30), (0, 30), (0, 30)]),
+            (&[parts, "--backup-keep 9d --volume-backup-retention 2"], [(0, 9), (2, 0), (0, 9)]),
+        ] {
+            let (_, local) = after(starts);
+            let kept = options("").in_effect(&local).unwrap().retention();
+            let found = [
+                (kept.snapshots.count, kept.snapshots.period),
+                (kept.versions.count, kept.versions.period),
+                (0, kept.duration),
+            ];
+            let found = found.map(|(count, period)| (count, period.as_secs() / 86_400));
+            assert_eq!(found, expected, "{starts:?}");
+            assert!(SnapshotFlags::overruled(&local).is_empty(), "{starts:?}");
         }
     }
 

@@ -11,9 +11,9 @@ use bucket::encryption::Passphrase;
 use host::absolute;
 use volume_copies::backup::{Place, Protection};
 
-use super::{Places, RETENTION, SnapshotFlags, is_none, parse_schedule};
+use super::{Places, SnapshotFlags, is_none, parse_schedule};
 
-/// With `--backup-url`, each volume has a version for every hour that can be restored.
+/// With `--backup-url`, a lost disk costs at most an hour of writes.
 const HOURLY: &str = "@hourly";
 
 /// The flags of volume backups that `up`, `snapshot` and `volume` share.
@@ -35,11 +35,11 @@ pub(super) struct VolumeFlags {
     #[arg(long, value_name = "FILE", hide = true)]
     #[serde(skip)]
     pub(super) volume_backup_passphrase_file: Option<PathBuf>,
-    /// Backups that `up` keeps of each volume; scheduled ones and those of `volume backup` are
-    /// counted separately. 0 keeps all [default: with --backup-url one for each hour of
-    /// --continuous-backup-retention, at least 24; else 5]
-    #[arg(long, value_name = "COUNT")]
-    volume_backup_retention: Option<usize>,
+    /// Backups that `up` keeps of each volume, in place of --backup-keep; scheduled ones and those
+    /// of `volume backup` are counted separately. 0 keeps all [default: with --backup-url one for
+    /// each hour of --continuous-backup-retention, at least 24; else 5]
+    #[arg(long, value_name = "COUNT", hide = true)]
+    pub(super) volume_backup_retention: Option<usize>,
     /// The file of either flag. The cluster keeps only what it encrypts.
     #[arg(skip)]
     pub(super) passphrase_file: Option<PathBuf>,
@@ -98,17 +98,6 @@ impl Places {
         Ok(Place::new(location, self.volumes.protection(), passphrase_file))
     }
 
-    /// A warning if these flags of a command ask for another retention than is `in_effect`.
-    pub fn unused_retention(&self, in_effect: &SnapshotFlags) -> Option<String> {
-        let count = in_effect.volume_retention();
-        (self.volumes.volume_backup_retention? != count).then(|| {
-            format!(
-                "the cluster's --volume-backup-retention {count} stays in effect; only `up` \
-                 changes it"
-            )
-        })
-    }
-
     /// A repository's location, as the program restic takes it.
     pub fn restic_url(&self, repository: &Location) -> anyhow::Result<String> {
         let url = repository.url("");
@@ -120,14 +109,6 @@ impl Places {
 }
 
 impl SnapshotFlags {
-    pub(super) fn volume_retention(&self) -> usize {
-        let hours =
-            usize::try_from(self.continuous.retention().as_secs() / 3600).unwrap_or(usize::MAX);
-        let default =
-            if self.places.save_everything == Some(true) { hours.max(24) } else { RETENTION };
-        self.places.volumes.volume_backup_retention.unwrap_or(default)
-    }
-
     /// The volumes' own schedule, if they have one.
     pub(super) fn volume_schedule(&self) -> anyhow::Result<Option<Schedule>> {
         let default = (self.places.save_everything == Some(true)).then_some(HOURLY);

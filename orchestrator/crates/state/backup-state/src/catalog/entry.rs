@@ -26,7 +26,7 @@ pub struct Entry {
     /// The store's revision that it belongs to; 0 for the data of version 0.2.0.
     pub revision: i64,
     pub origin: Origin,
-    /// The age at which its data were found to be gone from the place.
+    /// The age at which its data were found to be damaged, or gone from the place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_since: Option<u64>,
     /// A prune has begun to delete its data, so it stays expired even if the retention is raised.
@@ -184,10 +184,11 @@ pub fn versions(entries: &[Entry]) -> impl DoubleEndedIterator<Item = (&Entry, &
     entries.iter().filter_map(|entry| Some((entry, entry.files()?)))
 }
 
-/// The snapshots in the place, oldest first. A snapshot may be listed long after it was saved, so
-/// its revision comes before its sequence number.
+/// The sound snapshots in the place, oldest first. A snapshot may be listed long after it was saved,
+/// so its revision comes before its sequence number.
 pub fn snapshots(entries: &[Entry]) -> Vec<(&Entry, &Snapshot)> {
-    let all = entries.iter().filter_map(|entry| Some((entry, entry.snapshot()?)));
+    let sound = entries.iter().filter(|entry| entry.missing_since.is_none());
+    let all = sound.filter_map(|entry| Some((entry, entry.snapshot()?)));
     let mut in_place = Vec::from_iter(all.filter(|(_, snapshot)| snapshot.is_in_place()));
     in_place.sort_by_key(|(entry, _)| (entry.revision, entry.sequence));
     in_place

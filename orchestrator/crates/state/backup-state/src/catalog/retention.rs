@@ -2,33 +2,49 @@
 //!
 //! | entry | stays |
 //! |---|---|
-//! | a scheduled snapshot | while it is among the newest few of its master |
+//! | a version of a volume | as [`Keep`] has it, and the newest always |
+//! | a version of a deleted volume | the same, for the grace; then it counts as one of its claim's present volume, if there is one |
+//! | a version that a kept snapshot names, or another program has made | always |
+//! | the other versions of a kept version's set | as long as that one |
+//! | a version that cannot be restored | for the grace, in which its files may come back |
+//! | a version of the images | until its successor is older than the retention |
+//! | a scheduled snapshot | as [`Keep`] has it, or while it is the first after a kept version |
 //! | a snapshot of keys | while a moment within the retention may need its keys |
 //! | an inherited snapshot | for the grace, and until this timeline has a snapshot |
 //! | any other snapshot | until its file is deleted |
-//! | a version that a kept snapshot names, or another program has made | always |
-//! | a version of a volume | while it is among the newest few of its volume and origin |
-//! | an automatic or restored version | the same; after the grace, among those of any origin |
-//! | a version of a deleted volume | the same, for the grace; then it counts as one of its claim's present volume, if there is one |
-//! | a version of the images | until its successor is older than the retention |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Entry, Files, Heartbeat, IMAGES, Origin, snapshots, versions};
 
+const DAY: Duration = Duration::from_hours(24);
+/// From which age on only one entry stays in which span, the oldest first. Each span is a multiple
+/// of the next, so the first entry of a week is also the first of its day.
+const THINNING: [(Duration, Duration); 2] =
+    [(DAY.saturating_mul(30), DAY.saturating_mul(7)), (DAY, DAY)];
 /// The least time that an operator has to notice a deletion.
-const GRACE_MIN: Duration = Duration::from_hours(24);
+const GRACE_MIN: Duration = DAY;
 
-/// How much is kept. A count of 0 keeps all.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// How much is kept.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// Scheduled snapshots of each master, and the versions that were made for snapshots.
-    pub snapshots: usize,
-    /// Other versions of each volume and origin.
-    pub versions: usize,
-    /// How far back every moment can be restored.
+    /// The scheduled snapshots. Its count is also that of the versions made for snapshots.
+    pub snapshots: Keep,
+    /// The versions of each volume.
+    pub versions: Keep,
+    /// How far back every moment of the objects and images can be restored.
     pub duration: Duration,
+}
+
+/// Which entries of a series stay: those that either field asks for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Keep {
+    /// So many of the newest: of each master's snapshots, or of each origin's versions.
+    pub count: usize,
+    /// How far back the series reaches. It has all of the last day, then one a day, and after 30
+    /// days one a week. What `volume backup` has made is not thinned.
+    pub period: Duration,
 }
 
 /// What retention must know of the cluster.
@@ -38,7 +54,7 @@ pub struct Usage {
     pub deletions: BTreeMap<String, u64>,
     /// The present PersistentVolume of each claim, by `NAMESPACE/NAME`.
     pub claims: BTreeMap<String, String>,
-    /// The volumes that lose no version now, as they are being restored or fail to be saved.
+    /// The volumes that lose no version now, as they are being restored.
     pub protected: BTreeSet<String>,
     /// The versions that snapshots outside the catalog name.
     pub named: BTreeSet<String>,
@@ -57,30 +73,72 @@ impl Retention {
         let is_shared = |entry: &Entry| {
             entry.timeline == now.timeline && usage.shared.contains(&entry.data_id())
         };
-        let mut expired = self.expired_snapshots(entries, now);
+        let mut kept = self.kept_versions(entries, now, usage);
+
+        let mut expired = self.expired_snapshots(entries, now, &kept);
         expired.retain(|entry| !is_shared(entry));
 
         let gone = BTreeSet::from_iter(expired.iter().map(|entry| entry.sequence));
-        let kept = entries.iter().filter(|entry| !gone.contains(&entry.sequence));
-        let named = kept.filter_map(Entry::snapshot).flat_map(|snapshot| snapshot.volumes.values());
+        let staying = entries.iter().filter(|entry| !gone.contains(&entry.sequence));
+        let named = staying.filter_map(Entry::snapshot).flat_map(|it| it.volumes.values());
         let named = BTreeSet::from_iter(named.chain(&usage.named));
-
-        for entry in self.surplus_versions(entries, now, usage) {
-            let is_needed = named.contains(&entry.data_id()) || is_shared(entry);
-            if !is_needed || entry.missing_since.is_some() {
-                expired.push(entry);
+        for (entry, files) in versions(entries) {
+            if entry.missing_since.is_none() && (named.contains(&files.id) || is_shared(entry)) {
+                kept.insert(entry.sequence);
             }
         }
+
+        let sound = || versions(entries).filter(|(entry, _)| is_sound(entry));
+        let members = sound().filter(|(entry, _)| kept.contains(&entry.sequence));
+        let sets = BTreeSet::from_iter(members.filter_map(|(_, files)| files.set.as_ref()));
+        for (entry, files) in sound() {
+            if files.set.as_ref().is_some_and(|set| sets.contains(set)) {
+                kept.insert(entry.sequence);
+            }
+        }
+
+        let all = versions(entries).map(|(entry, _)| entry);
+        expired.extend(all.filter(|entry| !kept.contains(&entry.sequence)));
         expired
     }
 
-    fn expired_snapshots<'a>(&self, entries: &'a [Entry], now: &Heartbeat) -> Vec<&'a Entry> {
+    /// How long a loss stays visible, and a deleted claim can be brought back.
+    pub fn grace(&self) -> Duration {
+        self.duration.max(GRACE_MIN)
+    }
+
+    /// `kept_versions` are sequence numbers.
+    fn expired_snapshots<'a>(
+        &self,
+        entries: &'a [Entry],
+        now: &Heartbeat,
+        kept_versions: &BTreeSet<u64>,
+    ) -> Vec<&'a Entry> {
         let mut own = snapshots(entries);
         own.retain(|(entry, _)| entry.timeline == now.timeline);
+        let Some((newest, _)) = own.last() else { return Vec::new() };
+
         let mut expired = Vec::new();
-        if !own.is_empty() && now.since(now.began_at_age) > self.grace() {
-            let inherited = entries.iter().filter(|entry| entry.timeline != now.timeline);
-            expired.extend(inherited.filter(|entry| entry.snapshot().is_some()));
+        for entry in entries.iter().filter(|entry| entry.snapshot().is_some()) {
+            let has_expired = if entry.timeline == now.timeline {
+                let is_replaced = entry.missing_since.is_some() && entry.sequence < newest.sequence;
+                is_replaced && entry.origin != Origin::Snapshot
+            } else {
+                now.since(now.began_at_age) > self.grace()
+            };
+            if has_expired {
+                expired.push(entry);
+            }
+        }
+
+        let scheduled = own.iter().map(|(entry, _)| *entry);
+        let scheduled = scheduled.filter(|entry| entry.origin == Origin::ScheduledSnapshot);
+        let scheduled = Vec::from_iter(scheduled);
+        let mut in_period = self.snapshots.thin(&scheduled, now);
+        if !self.snapshots.period.is_zero() {
+            // A version is of little use without the objects of its time.
+            let next = |version: &u64| scheduled.iter().find(|it| it.sequence > *version);
+            in_period.extend(kept_versions.iter().filter_map(next).map(|it| it.sequence));
         }
 
         let mut newer = BTreeMap::<_, Vec<_>>::new();
@@ -88,7 +146,9 @@ impl Retention {
             let newer: &mut Vec<(u64, &String)> =
                 newer.entry((&snapshot.master, entry.origin)).or_default();
             let has_expired = match (entry.origin, newer.last()) {
-                (Origin::ScheduledSnapshot, _) => is_beyond(self.snapshots, newer.len()),
+                (Origin::ScheduledSnapshot, _) => {
+                    newer.len() >= self.snapshots.count && !in_period.contains(&entry.sequence)
+                }
                 (Origin::Keys, Some((next_age, next_keys))) => {
                     **next_keys == snapshot.keys || now.since(*next_age) > self.duration
                 }
@@ -102,75 +162,128 @@ impl Retention {
         expired
     }
 
-    /// The versions that stay only if something names them.
-    fn surplus_versions<'a>(
-        &self,
-        entries: &'a [Entry],
-        now: &Heartbeat,
-        usage: &Usage,
-    ) -> Vec<&'a Entry> {
+    /// The sequence numbers of the versions that stay although nothing names them.
+    fn kept_versions(&self, entries: &[Entry], now: &Heartbeat, usage: &Usage) -> BTreeSet<u64> {
         let is_past_grace = |age: &u64| now.since(*age) > self.grace();
-        // A claim keeps its history when it gets another PersistentVolume, as by a rewind.
-        let counted_with = |files: &'a Files| {
-            if usage.deletions.get(&files.volume).is_some_and(is_past_grace) {
-                usage.claims.get(files.claim.as_ref()?)
-            } else {
-                Some(&files.volume)
-            }
-        };
-
-        let mut newer_counts = BTreeMap::new();
+        let mut kept = BTreeSet::new();
+        let mut by_volume = BTreeMap::<_, Vec<_>>::new();
         let mut next_images_age = None;
-        let mut surplus = Vec::new();
         for (entry, files) in versions(entries).rev() {
-            let is_surplus = if let Some(age) = &entry.missing_since {
+            let stays = if let Some(age) = &entry.missing_since {
                 // It takes the place of no sound version.
-                is_past_grace(age) || entry.is_being_pruned
+                !is_past_grace(age) && !entry.is_being_pruned
             } else if entry.origin == Origin::Other || usage.protected.contains(&files.volume) {
-                false
+                true
             } else if entry.is_being_pruned {
-                true
+                false
             } else if files.volume == IMAGES {
-                next_images_age.replace(entry.age).is_some_and(|age| now.since(age) > self.duration)
-            } else if let Some(volume) = counted_with(files) {
-                let mut count_newer = |origin: Option<Origin>| {
-                    let seen = newer_counts.entry((volume, origin)).or_insert(0);
-                    std::mem::replace(seen, *seen + 1)
-                };
-                let of_its_origin = count_newer(Some(entry.origin));
-                let of_any_origin = count_newer(None);
-                // Nobody has asked for these, and they are too rare to displace each other.
-                let is_leftover = matches!(entry.origin, Origin::Automatic | Origin::Restore)
-                    && is_past_grace(&entry.age);
-                is_beyond(
-                    self.count_of(entry.origin),
-                    if is_leftover { of_any_origin } else { of_its_origin },
-                )
+                next_images_age.replace(entry.age).is_none_or(|age| now.since(age) <= self.duration)
             } else {
-                true
+                // A claim keeps its history when it gets another PersistentVolume, as by a rewind.
+                let counted_with = if usage.deletions.get(&files.volume).is_some_and(is_past_grace)
+                {
+                    files.claim.as_ref().and_then(|claim| usage.claims.get(claim))
+                } else {
+                    Some(&files.volume)
+                };
+                if let Some(volume) = counted_with {
+                    by_volume.entry(volume).or_default().push(entry);
+                }
+                false
             };
-            if is_surplus {
-                surplus.push(entry);
+            if stays {
+                kept.insert(entry.sequence);
             }
         }
-        surplus
-    }
 
-    fn count_of(&self, origin: Origin) -> usize {
-        match origin {
-            Origin::Snapshot | Origin::ScheduledSnapshot => self.snapshots,
-            _ => self.versions,
+        // A part of a set brings no workload back, so it must not displace a whole one.
+        let partial = partial_sets(entries);
+        for mut series in by_volume.into_values() {
+            series.reverse();
+            kept.extend(self.kept_of_volume(&series, now));
+            series.retain(|entry| set_of(entry).is_none_or(|set| !partial.contains(set)));
+            kept.extend(self.kept_of_volume(&series, now));
         }
+        kept
     }
 
-    fn grace(&self) -> Duration {
-        self.duration.max(GRACE_MIN)
+    /// The sequence numbers that stay of one volume's versions, which come oldest first.
+    fn kept_of_volume(&self, series: &[&Entry], now: &Heartbeat) -> BTreeSet<u64> {
+        let mut kept = self.versions.thin(series, now);
+        let mut seen = BTreeMap::new();
+        for (of_any_origin, entry) in series.iter().rev().enumerate() {
+            let of_its_origin = seen.entry(entry.origin).or_insert(0);
+
+            // Nobody has asked for these, and they are too rare to displace each other.
+            let is_leftover = matches!(entry.origin, Origin::Automatic | Origin::Restore)
+                && now.since(entry.age) > self.grace();
+            let newer = if is_leftover { of_any_origin } else { *of_its_origin };
+            let count = match entry.origin {
+                Origin::Snapshot | Origin::ScheduledSnapshot => self.snapshots.count,
+                _ => self.versions.count,
+            };
+            if newer < count {
+                kept.insert(entry.sequence);
+            }
+            *of_its_origin += 1;
+        }
+        kept
     }
 }
 
-/// Whether an entry with so many `newer` ones is outside the newest `count`.
-fn is_beyond(count: usize, newer: usize) -> bool {
-    count != 0 && newer >= count
+impl Keep {
+    /// The sequence numbers that the period keeps of a `series`, which comes oldest first.
+    ///
+    /// Days and weeks are counted from the age 0, and their first entries stay. So the choice does
+    /// not shift as time passes, and is the same for the volumes of one pod.
+    fn thin(&self, series: &[&Entry], now: &Heartbeat) -> BTreeSet<u64> {
+        let mut kept = BTreeSet::new();
+        for (nth, entry) in series.iter().enumerate().rev() {
+            let elapsed = now.since(entry.age);
+            let span = THINNING.iter().find(|(from, _)| elapsed >= *from);
+            let is_first = match (span, nth.checked_sub(1)) {
+                (Some((_, span)), Some(previous)) => {
+                    series[previous].age / span.as_secs() != entry.age / span.as_secs()
+                }
+                _ => true,
+            };
+
+            if is_first || kept.is_empty() {
+                kept.insert(entry.sequence);
+                // This one stands for the beginning of the period.
+                if elapsed >= self.period {
+                    break;
+                }
+            }
+        }
+
+        let requested = series.iter().filter(|entry| entry.origin == Origin::Request);
+        let recent = requested.filter(|entry| now.since(entry.age) < self.period);
+        kept.extend(recent.map(|entry| entry.sequence));
+        kept
+    }
+}
+
+fn is_sound(entry: &Entry) -> bool {
+    entry.missing_since.is_none() && !entry.is_being_pruned
+}
+
+fn set_of(entry: &Entry) -> Option<&String> {
+    entry.files()?.set.as_ref()
+}
+
+/// The sets of which a version is damaged, gone, or was never saved.
+fn partial_sets(entries: &[Entry]) -> BTreeSet<&String> {
+    let mut sets = BTreeMap::<_, (u32, BTreeSet<_>)>::new();
+    for (entry, files) in versions(entries) {
+        let Files { set: Some(set), set_size, volume, .. } = files else { continue };
+        let (_, members) = sets.entry(set).or_insert_with(|| (*set_size, BTreeSet::new()));
+        if is_sound(entry) {
+            members.insert(volume);
+        }
+    }
+    sets.retain(|_, (size, members)| members.len() < *size as usize);
+    sets.into_keys().collect()
 }
 
 #[cfg(test)]
@@ -180,8 +293,11 @@ mod tests {
     use Origin::{Automatic, Keys, Other, Request, Schedule, ScheduledSnapshot};
 
     const DAY: u64 = 24 * 3600;
-    const RETENTION: Retention =
-        Retention { snapshots: 1, versions: 2, duration: Duration::from_secs(100) };
+    const RETENTION: Retention = Retention {
+        snapshots: Keep { count: 1, period: Duration::ZERO },
+        versions: Keep { count: 2, period: Duration::ZERO },
+        duration: Duration::from_secs(100),
+    };
 
     fn version(volume: &str, origin: Origin) -> Entry {
         let files =
@@ -284,5 +400,86 @@ mod tests {
         let images = [(); 4].map(|()| version(IMAGES, Automatic));
         assert_eq!(expired(&images, 102, &Usage::default()), [0]);
         assert_eq!(expired(&images, 9 * DAY, &Usage::default()), [0, 1, 2]);
+    }
+
+    fn in_set(volume: &str, set: u64) -> Entry {
+        let mut entry = version(volume, Schedule);
+        if let Content::Files(files) = &mut entry.content {
+            files.set = Some(set.to_string());
+            files.set_size = 2;
+        }
+        entry
+    }
+
+    #[test]
+    fn a_set_stays_whole_and_a_part_of_one_displaces_none() {
+        let usage = Usage::default();
+        let mut all = Vec::from_iter((0..3).flat_map(|set| ["v", "w"].map(|it| in_set(it, set))));
+        assert_eq!(expired(&all, 9, &usage), [0, 1]);
+
+        let named = Usage { named: ["0".into()].into(), ..Usage::default() };
+        assert!(expired(&all, 9, &named).is_empty());
+
+        all[5].missing_since = Some(9);
+        assert!(expired(&all, 9, &usage).is_empty());
+
+        // While `w` fails, the last whole sets stay, and `v` does not pile up.
+        all.extend((3..6).map(|set| in_set("v", set)));
+        assert_eq!(expired(&all, 9, &usage), [4, 6]);
+    }
+
+    #[test]
+    fn a_damaged_snapshot_goes_once_it_is_replaced_unless_it_is_a_manual_one() {
+        let damaged = |origin| Entry { missing_since: Some(0), ..snapshot("a", origin, "") };
+        let mut all = vec![snapshot("a", Keys, ""), damaged(Keys), damaged(Origin::Snapshot)];
+        assert!(expired(&all, 9, &Usage::default()).is_empty());
+        all.push(snapshot("a", ScheduledSnapshot, ""));
+        assert_eq!(expired(&all, 9, &Usage::default()), [1]);
+    }
+
+    /// Runs for `hours`, and prunes each hour. A version is saved in each of the first `saving`
+    /// hours, and a snapshot in every twelfth. Returns the hours of the versions and snapshots left.
+    fn simulate(days: u64, saving: u64, hours: u64) -> [Vec<u64>; 2] {
+        let period = Duration::from_secs(days * DAY);
+        let keep = Keep { count: 0, period };
+        let retention = Retention { snapshots: keep, versions: keep, duration: period };
+
+        let mut entries = Vec::new();
+        for hour in 0..=hours {
+            let age = hour * 3600;
+            if hour <= saving {
+                entries.push(Entry { sequence: 2 * hour, age, ..version("v", Schedule) });
+            }
+            if hour % 12 == 0 {
+                let snapshot = snapshot("a", ScheduledSnapshot, "none");
+                entries.push(Entry { sequence: 2 * hour + 1, age, ..snapshot });
+            }
+
+            let now = Heartbeat { timeline: "own".into(), age, ..Heartbeat::default() };
+            let expired = retention.expired(&entries, &now, &Usage::default());
+            let expired = BTreeSet::from_iter(expired.iter().map(|entry| entry.sequence));
+            entries.retain(|entry| !expired.contains(&entry.sequence));
+        }
+
+        let (versions, snapshots) = entries.iter().partition(|entry| entry.files().is_some());
+        [versions, snapshots].map(|all: Vec<&Entry>| all.iter().map(|it| it.age / 3600).collect())
+    }
+
+    #[test]
+    fn a_period_keeps_the_last_day_then_one_a_day_and_then_one_a_week() {
+        let end = 100 * 24 + 5;
+        let [versions, snapshots] = simulate(60, end, end);
+        let weekly = (35..=70).step_by(7).map(|day| day * 24);
+        let daily = (71..=99).map(|day| day * 24);
+        let older = Vec::from_iter(weekly.chain(daily));
+        assert_eq!(versions, [older.clone(), Vec::from_iter(end - 23..=end)].concat());
+        assert_eq!(snapshots, [older, vec![end - 17, end - 5]].concat());
+    }
+
+    #[test]
+    fn the_last_version_of_a_failing_volume_stays_with_the_objects_of_its_time() {
+        let [versions, snapshots] = simulate(2, 30, 240);
+        assert_eq!(versions, [30]);
+        assert_eq!(snapshots, [36, 192, 216, 228, 240]);
     }
 }

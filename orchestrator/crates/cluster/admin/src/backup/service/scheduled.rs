@@ -200,7 +200,7 @@ impl Snapshotter<'_> {
         drop(lock);
         self.report_saved(&path.display().to_string());
 
-        self.ledger.saved(name, master.flags.retention(), Timestamp::now());
+        self.ledger.saved(name, master.flags.local_retention(), Timestamp::now());
         if master.flags.places.has_s3() || !master.flags.has_place() {
             self.prune_folder().await?;
         }
@@ -268,7 +268,7 @@ impl Snapshotter<'_> {
                 list_snapshot(catalog, Origin::ScheduledSnapshot, &manifest, file.clone()).await?;
 
                 // The local copy may outlive the one in S3, and needs its versions as long.
-                if self.run.master.flags.retention() != backups.policy.retention.snapshots {
+                if self.run.master.flags.may_outlive_upload() {
                     let copy = Snapshot { path: Some(path), ..file };
                     list_snapshot(catalog, Origin::ScheduledSnapshot, &manifest, copy).await?;
                 }
@@ -309,7 +309,7 @@ impl Snapshotter<'_> {
         }
         self.ledger.local.clone_from(&present);
 
-        for name in expired(&present, self.run.master.flags.retention()) {
+        for name in expired(&present, self.run.master.flags.local_retention()) {
             let path = self.folder.join(name);
             let removed = tokio::fs::remove_file(&path).await;
             removed.with_context(|| format!("cannot delete {}", path.display()))?;
