@@ -1,16 +1,18 @@
-//! Compares the catalog with the backup place, from which people and lifecycle rules delete files.
+//! Compares the catalog with the listings of the place, from which people and lifecycle rules
+//! delete files. What the files hold is for the [scrub](super::scrub) to check.
 //!
 //! Each comparison lists first and then proves that the timeline is still there. Otherwise a disk
 //! that was just unmounted would seem to have lost everything.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 
 use backup_state::archive::{EXTENSION, ZSTD_MAGIC};
-use backup_state::catalog::{self, Catalog, Entry, Snapshot};
+use backup_state::catalog::{Catalog, Snapshot};
 use registry::key;
 
+use crate::backup::prune::unless_refused;
 use crate::backup::{Backups, Protection};
 
 impl Backups {
@@ -32,10 +34,16 @@ impl Backups {
                 Some(_) => self.registry.store().get(key::master_binding(master)).await?.is_some(),
             };
             if !exists {
-                catalog.remove(entry).await?;
+                unless_refused(catalog.remove(entry).await)?;
             }
         }
         Ok(())
+    }
+
+    /// Writes again what the catalog's mirror has lost, and fails if a restore could not read it.
+    pub(crate) async fn audit_mirror(&self, catalog: &Catalog) -> anyhow::Result<()> {
+        catalog.synchronize().await?;
+        catalog.mirror.entries(&catalog.timeline).await.map(drop)
     }
 
     /// Fails if the cluster has a passphrase, but the place holds a snapshot from before it was
@@ -62,56 +70,6 @@ impl Backups {
                 file.location
             );
         }
-        Ok(())
-    }
-
-    /// Marks the versions that are missing from their repositories, and unmarks those that are back.
-    pub(crate) async fn audit_versions(&self, catalog: &Catalog) -> anyhow::Result<()> {
-        catalog.synchronize().await?;
-        let entries = catalog.stored.entries().await?;
-        let folders =
-            BTreeSet::from_iter(catalog::versions(&entries).map(|(_, it)| &it.repository));
-        if folders.is_empty() {
-            return Ok(());
-        }
-
-        let repositories = self.place.repositories(self.registry.store()).await?;
-        let mut present = BTreeMap::new();
-        let mut failures = Vec::new();
-        for folder in folders {
-            let ids = match repositories.find(folder).await {
-                Ok(Some(repository)) => repository.version_ids().await,
-                Ok(None) => Ok(Vec::new()),
-                Err(error) => Err(error),
-            };
-            match ids {
-                Ok(ids) => drop(present.insert(folder, BTreeSet::from_iter(ids))),
-                Err(error) => failures.push(format!("{error:#}")),
-            }
-        }
-        catalog.ensure_owned().await?;
-
-        let age = catalog.stored.heartbeat().await?.context("no timeline was begun")?.age;
-        let own = catalog::versions(&entries).filter(|(it, _)| it.timeline == catalog.timeline);
-        let saved_since = BTreeSet::from_iter(own.map(|(_, files)| &files.volume));
-
-        let mut changed = Vec::new();
-        for (entry, files) in catalog::versions(&entries) {
-            let Some(ids) = present.get(&files.repository) else { continue };
-            let is_missing = !ids.contains(&files.id);
-            if is_missing
-                && entry.timeline != catalog.timeline
-                && saved_since.contains(&files.volume)
-            {
-                // The operator has removed a former timeline.
-                catalog.remove(entry).await?;
-            } else if is_missing != entry.missing_since.is_some() {
-                changed.push(Entry { missing_since: is_missing.then_some(age), ..entry.clone() });
-            }
-        }
-
-        catalog.stored.put_entries(&changed).await?;
-        ensure!(failures.is_empty(), "{}", failures.join("; "));
         Ok(())
     }
 }

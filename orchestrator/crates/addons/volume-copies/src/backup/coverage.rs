@@ -73,6 +73,7 @@ impl Coverage<'_> {
         let groups = [
             (Subject::Objects, self.masters()),
             (Subject::Objects, self.objects()),
+            (Subject::Objects, self.losses()),
             (Subject::Volumes, self.volumes()),
             (Subject::Images, Vec::from_iter(self.images())),
         ];
@@ -165,6 +166,40 @@ impl Coverage<'_> {
         lines
     }
 
+    /// What the place has lost of the objects' past.
+    fn losses(&self) -> Vec<(Health, String)> {
+        let mut lines = Vec::new();
+        if let Some(vanished) = self.facts.vanished
+            && self.running_time(|_| vanished.age) <= self.policy.retention.grace()
+        {
+            let text = format!(
+                "{} was found empty at {}, so no earlier moment can be restored",
+                self.place,
+                seconds(vanished.time())
+            );
+            lines.push((Health::Warning, text));
+        }
+
+        // A restore takes the newest snapshot, and does not fall back to another.
+        let newest_sound = catalog::snapshots(&self.facts.entries).pop().map(|(it, _)| it.sequence);
+        for entry in self.facts.entries.iter().filter(|entry| entry.missing_since.is_some()) {
+            let Some(Snapshot { name, .. }) = entry.snapshot() else { continue };
+            lines.push(if Some(entry.sequence) > newest_sound {
+                let save = advice::command!("snapshot save");
+                (Health::Problem, format!("snapshot {name} is damaged; `{save}` saves a new one"))
+            } else {
+                (Health::Warning, format!("the earlier snapshot {name} is damaged; delete it"))
+            });
+        }
+        lines
+    }
+
+    /// How many versions of a volume cannot be restored.
+    fn lost_versions(&self, volume: &str) -> usize {
+        let versions = catalog::versions(&self.facts.entries);
+        versions.filter(|(it, files)| it.missing_since.is_some() && files.volume == volume).count()
+    }
+
     /// One line for each volume.
     fn volumes(&self) -> Vec<(Health, String)> {
         let newest = self.facts.newest();
@@ -198,7 +233,10 @@ impl Coverage<'_> {
             }
             if lost.contains(&*volume.name) && !volume.is_excluded {
                 health = Health::Problem;
-                text.push_str("; its newest backup has vanished from the folder or bucket");
+                text.push_str("; its newest backup is damaged or has vanished");
+            } else if let count @ 1.. = self.lost_versions(&volume.name) {
+                health = health.min(Health::Warning);
+                text = format!("{text}; earlier versions are damaged or have vanished ({count})");
             }
             (health, format!("{}: {text}", volume.title()))
         };
@@ -303,6 +341,9 @@ impl Coverage<'_> {
                 (Health::Warning, format!("{UNSAVED}, as --volume-backups is off"))
             }
             Some(cause) => (Health::Problem, format!("{UNSAVED}: {cause}")),
+            None if self.facts.volumes_with_lost_backup().contains(catalog::IMAGES) => {
+                (Health::Problem, "their newest backup is damaged or has vanished".into())
+            }
             None => (Health::Warning, UNSAVED.to_owned()),
         })
     }

@@ -16,7 +16,8 @@
 //! | `facts`, [`coverage`], `gauges` | what is saved, for `status` and the metrics |
 //! | `sets` | which volumes are saved in one pause |
 //! | `plan`, `scheduler`, `save` | decides what is due, and saves it |
-//! | `prune`, `audit` | deletes what has expired; notices what has vanished |
+//! | `prune`, `audit` | deletes what has expired; notices deleted snapshots |
+//! | `scrub`, `damage` | reads the backups slowly; marks what is damaged or missing |
 //! | `sources`, `lineage` | finds and reads versions for a restore, also in a former place |
 //! | `last_backup` | corrects the time that a volume shows, after a change of the place |
 
@@ -37,6 +38,8 @@ mod scheduler;
 mod save;
 mod prune;
 mod audit;
+mod scrub;
+mod damage;
 mod sources;
 mod lineage;
 mod last_backup;

@@ -6,18 +6,20 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use parking_lot::Mutex;
 
-use backup_state::catalog::Mirror;
+use backup_state::catalog::{Mirror, TIMELINES};
 use bucket::Location;
 use bucket::encryption::Passphrase;
 use store_client::Store;
 
 use crate::backup::Refused;
 use crate::backup::keys::{self, Check, Keys};
-use crate::restic::{Repository, WrongPassword};
+use crate::restic::{Damaged, Repository, WrongPassword};
 
 /// The folder of the repositories, in a timeline or, for version 0.2.0, in the place itself.
 pub(crate) const VOLUMES: &str = "volumes";
 pub(crate) const CLUSTERS: &str = "clusters";
+/// The number of the last folder `volumes-N`, in which a damaged repository is succeeded.
+const SUCCESSORS_MAX: u32 = 100;
 
 /// What the cluster's passphrase encrypts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -189,10 +191,27 @@ impl Repositories {
         Self { place: self.place.leaving_free(spare_bytes), ..self }
     }
 
-    pub(crate) async fn open_or_create(&self, folder: &str) -> anyhow::Result<Repository> {
-        Repository::open_or_create(self.location(folder), &self.password(folder))
-            .await
-            .map_err(explain_wrong_password)
+    /// Opens the repository in `folder` for a backup of `timeline`, and makes it if there is none.
+    /// One whose key or `config` is damaged gets a successor. Returns the folder that is used.
+    pub(crate) async fn open_for_backup(
+        &self,
+        mut folder: String,
+        timeline: &str,
+    ) -> anyhow::Result<(Repository, String)> {
+        let mut successors = 2..=SUCCESSORS_MAX;
+        loop {
+            let password = self.password(&folder);
+            let error = match Repository::open_or_create(self.location(&folder), &password).await {
+                Ok(repository) => return Ok((repository, folder)),
+                Err(error) => error,
+            };
+            let (true, Some(nth)) = (error.is::<Damaged>(), successors.next()) else {
+                return Err(explain_wrong_password(error));
+            };
+
+            logging::warn!("{error:#}; the volume is saved into a new repository");
+            folder = format!("{TIMELINES}/{timeline}/{VOLUMES}-{nth}/{}", volume_of(&folder));
+        }
     }
 }
 

@@ -1,5 +1,8 @@
 //! Deletes what [retention](backup_state::catalog::retention) finds expired: first the data, then the
 //! entry, so that an interrupted prune is finished by the next.
+//!
+//! Each listing of a bucket is billed, so the place is only visited when the store shows that
+//! something has expired, and for rare audits. What a locked bucket will not delete yet stays listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,29 +14,50 @@ use backup_state::archive;
 use backup_state::catalog::retention::Usage;
 use backup_state::catalog::{self, Catalog, Entry, IMAGES};
 use base::backoff::Backoff;
+use bucket::Location;
 
 use crate::backup::lock::{Lock, Subject};
 use crate::backup::place::volume_of;
 use crate::backup::save::timeline_tag;
 use crate::backup::{Backups, Facts};
-use crate::restic::Locked;
+use crate::restic::{Damaged, Locked, Repository};
 
 /// The shortest time between two reads of the catalog in the store.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3);
 /// The pause after such a read, as a multiple of its duration.
 const PAUSE_PER_LOOK: u32 = 50;
-/// The longest time between two passes, each of which notices a deleted snapshot.
-const PASS_INTERVAL: Duration = Duration::from_secs(30);
-/// The time between two listings of all repositories.
-const AUDIT_INTERVAL: Duration = Duration::from_mins(10);
+const RETRY_MAX: Duration = Duration::from_mins(10);
+
+/// How often a master looks at the place while nothing expires.
+struct Intervals {
+    /// Between two passes, each of which notices a deleted snapshot.
+    pass: Duration,
+    /// Between two audits of the catalog's mirror and of the encryption.
+    audit: Duration,
+    /// Between two attempts on what has expired, and could not be deleted.
+    leftovers: Duration,
+}
+
+const IN_FOLDER: Intervals = Intervals {
+    pass: Duration::from_secs(30),
+    audit: Duration::from_mins(10),
+    leftovers: Duration::from_secs(30),
+};
+const IN_BUCKET: Intervals = Intervals {
+    pass: Duration::from_hours(1),
+    audit: Duration::from_hours(6),
+    leftovers: Duration::from_hours(6),
+};
 
 /// What this master's passes have dealt with.
 #[derive(Default)]
 struct Passes {
-    /// The sequence numbers of the entries that had expired, some of which others still need.
-    expired: Vec<u64>,
+    /// The sequence numbers of the entries that had expired. Those that are left are needed by other
+    /// timelines, or locked by the bucket.
+    expired: BTreeSet<u64>,
     last: Option<Instant>,
     last_audit: Option<Instant>,
+    last_leftovers: Option<Instant>,
 }
 
 impl Backups {
@@ -44,7 +68,7 @@ impl Backups {
         catalog: &Catalog,
         observe: &(dyn Fn(anyhow::Result<()>) + Sync),
     ) -> ! {
-        let mut backoff = Backoff::new(LOOK_INTERVAL, AUDIT_INTERVAL);
+        let mut backoff = Backoff::new(LOOK_INTERVAL, RETRY_MAX);
         let mut passes = Passes::default();
         loop {
             let began = Instant::now();
@@ -54,10 +78,10 @@ impl Backups {
 
             let passed = async { self.pass_if_due(catalog, expired?, &mut passes).await }.await;
             match passed {
-                Ok(()) => backoff.reset(),
-                Err(_) => pause = backoff.next_exact(),
+                Ok(true) => backoff.reset(),
+                Ok(false) | Err(_) => pause = backoff.next_exact(),
             }
-            observe(passed);
+            observe(passed.map(drop));
             sleep(pause).await;
         }
     }
@@ -66,44 +90,51 @@ impl Backups {
     #[tasks::boxed]
     pub async fn prune(&self, catalog: &Catalog) -> anyhow::Result<()> {
         let mut passes = Passes { last_audit: Some(Instant::now()), ..Passes::default() };
-        self.pass_if_due(catalog, Vec::new(), &mut passes).await
+        let expired = self.expired_sequences(catalog).await?;
+        self.pass_if_due(catalog, expired, &mut passes).await.map(drop)
     }
 
     /// Audits and prunes, if the interval has passed or more has expired. It does nothing while
-    /// another process holds the maintenance lock.
+    /// another process holds the maintenance lock. Returns false if other work has held a prune up.
     async fn pass_if_due(
         &self,
         catalog: &Catalog,
-        expired: Vec<u64>,
+        expired: BTreeSet<u64>,
         passes: &mut Passes,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
+        let is_folder = matches!(self.place.location, Location::Folder(_));
+        let intervals = if is_folder { IN_FOLDER } else { IN_BUCKET };
         let is_due =
             |last: Option<Instant>, interval| last.is_none_or(|it| it.elapsed() > interval);
-        if !is_due(passes.last, PASS_INTERVAL)
-            && expired.iter().all(|it| passes.expired.contains(it))
-        {
-            return Ok(());
+        if is_due(passes.last_leftovers, intervals.leftovers) {
+            passes.expired.clear();
+            passes.last_leftovers = Some(Instant::now());
+        }
+        let has_news = !expired.is_subset(&passes.expired);
+        if !has_news && !is_due(passes.last, intervals.pass) {
+            return Ok(true);
         }
 
         let store = self.registry.store();
         let lock = Lock::try_acquire(store, &catalog.stored.place_id, Subject::Maintenance).await?;
-        let Some(lock) = lock else { return Ok(()) };
+        let Some(lock) = lock else { return Ok(true) };
 
         let work = async {
             // A snapshot that somebody has deleted must not count among those that are kept.
             self.audit_snapshots(catalog).await?;
 
-            let mut audited = Ok(());
-            if is_due(passes.last_audit, AUDIT_INTERVAL) {
-                audited =
-                    self.audit_versions(catalog).await.and(self.audit_encryption(catalog).await);
-                passes.last_audit = audited.is_ok().then(Instant::now);
-            }
-
-            if self.prune_locked(catalog).await? {
+            // The prune comes first: the audit may need room, and its failure must not stop it.
+            let is_complete = !has_news || self.prune_locked(catalog, &passes.expired).await?;
+            if is_complete {
                 passes.expired = expired;
             }
-            audited
+
+            if is_due(passes.last_audit, intervals.audit) {
+                self.audit_mirror(catalog).await?;
+                self.audit_encryption(catalog).await?;
+                passes.last_audit = Some(Instant::now());
+            }
+            anyhow::Ok(is_complete)
         };
         let passed = work.await;
         lock.release().await;
@@ -113,20 +144,25 @@ impl Backups {
         passed
     }
 
-    /// The sequence numbers of the entries that have expired as far as the store knows. This costs
-    /// no request to the place.
-    async fn expired_sequences(&self, catalog: &Catalog) -> anyhow::Result<Vec<u64>> {
+    /// The sequence numbers of the entries that have expired as far as the store knows. It records
+    /// the deletions of volumes, and costs no request to the place.
+    async fn expired_sequences(&self, catalog: &Catalog) -> anyhow::Result<BTreeSet<u64>> {
         let stored = &catalog.stored;
+        let deletions = stored.deletions().await?;
         let facts = Facts::read(&self.registry, Some(&stored.place_id)).await?;
-        let usage = usage(&facts, &stored.deletions().await?);
-        let Some(now) = &facts.heartbeat else { return Ok(Vec::new()) };
+        let usage = usage(&facts, &deletions);
+        if usage.deletions != deletions {
+            stored.put_deletions(&usage.deletions).await?;
+        }
+
+        let Some(now) = &facts.heartbeat else { return Ok(BTreeSet::new()) };
         let expired = self.policy.retention.expired(&facts.entries, now, &usage);
         Ok(expired.iter().map(|entry| entry.sequence).collect())
     }
 
-    /// Deletes expired snapshots, then expired versions. Returns false if other work has made it
-    /// leave something for later.
-    async fn prune_locked(&self, catalog: &Catalog) -> anyhow::Result<bool> {
+    /// Deletes expired snapshots, then expired versions. It passes over a repository in which only
+    /// the entries `tried` have expired. Returns false if other work has made it leave something.
+    async fn prune_locked(&self, catalog: &Catalog, tried: &BTreeSet<u64>) -> anyhow::Result<bool> {
         // A snapshot that is under way, or is listed after the facts were read, may name a version
         // that seems expired. One that begins later names only the newest, which stay.
         let stored = &catalog.stored;
@@ -136,11 +172,7 @@ impl Backups {
         let mut listed_since = stored.snapshot_entries().await?;
         listed_since.retain(|entry| !facts.entries.contains(entry));
 
-        let deletions = stored.deletions().await?;
-        let mut usage = usage(&facts, &deletions);
-        if usage.deletions != deletions {
-            stored.put_deletions(&usage.deletions).await?;
-        }
+        let mut usage = usage(&facts, &stored.deletions().await?);
         usage.named = self.named_in_own_folder(&facts.entries).await?;
         usage.shared = catalog.listed_by_others().await?;
         let now = facts.heartbeat.as_ref().context("no timeline was begun")?;
@@ -154,11 +186,14 @@ impl Backups {
             }
             if let Some(snapshot) = entry.snapshot()
                 && entry.timeline == catalog.timeline
+                && !unless_refused(self.place.location.delete(&snapshot.name).await)?
             {
-                self.place.location.delete(&snapshot.name).await?;
+                continue;
             }
-            catalog.remove(entry).await?;
+            unless_refused(catalog.remove(entry).await)?;
         }
+
+        by_repository.retain(|_, expired| expired.iter().any(|it| !tried.contains(&it.sequence)));
         if is_saving || !listed_since.is_empty() {
             return Ok(by_repository.is_empty());
         }
@@ -176,8 +211,8 @@ impl Backups {
         Ok(is_complete)
     }
 
-    /// Removes the `expired` versions of one repository. Returns false, and does nothing, if a
-    /// backup into it is under way.
+    /// Removes the `expired` versions of one repository. Returns false if a backup into it is under
+    /// way, or if it has met damage that was not known.
     async fn prune_repository(
         &self,
         catalog: &Catalog,
@@ -193,26 +228,33 @@ impl Backups {
 
         let work = async {
             // Only our own timeline's data is deleted. Inherited versions just leave the catalog.
+            let mut refused = BTreeSet::new();
             if expired.iter().all(|entry| entry.timeline == catalog.timeline) {
                 // The volume may have got a version since `all` was read.
                 let latest = catalog.stored.entries_of(volume).await?;
-                let here = catalog::versions(all).filter(|(_, files)| files.repository == folder);
-                let kept = here.map(|(entry, _)| entry).chain(&latest);
-                let kept =
-                    kept.filter(|entry| expired.iter().all(|it| it.sequence != entry.sequence));
-                let kept = BTreeSet::from_iter(kept.map(Entry::data_id));
-                let is_kept = |id: &String| {
-                    [&kept, &usage.shared, &usage.named].iter().any(|ids| ids.contains(id))
-                };
+                let here = catalog::versions(all).chain(catalog::versions(&latest));
+                let staying = here.filter(|(entry, files)| {
+                    files.repository == folder
+                        && expired.iter().all(|it| it.sequence != entry.sequence)
+                });
+                let staying = Vec::from_iter(staying.map(|(entry, _)| entry));
 
                 let marked =
                     expired.iter().map(|&it| Entry { is_being_pruned: true, ..it.clone() });
                 catalog.stored.put_entries(&Vec::from_iter(marked)).await?;
-                self.delete_versions(catalog, folder, expired, &is_kept).await?;
+                refused =
+                    match self.delete_versions(catalog, folder, expired, &staying, usage).await {
+                        Err(error) if error.is::<Damaged>() => {
+                            let is_news =
+                                self.recheck_locked(catalog, folder, BTreeSet::new()).await?;
+                            return if is_news { Ok(false) } else { Err(error) };
+                        }
+                        refused => refused?,
+                    };
             }
 
-            for entry in expired {
-                catalog.remove(entry).await?;
+            for entry in expired.iter().filter(|entry| !refused.contains(&entry.data_id())) {
+                unless_refused(catalog.remove(entry).await)?;
             }
             Ok(true)
         };
@@ -223,33 +265,53 @@ impl Backups {
 
     /// Deletes the `expired` versions from their repository, and also those that this timeline
     /// wrote but never listed, as after a crash. A repository that would be left empty is removed.
+    /// Returns the ids of the versions that the bucket does not let go yet.
     async fn delete_versions(
         &self,
         catalog: &Catalog,
         folder: &str,
         expired: &[&Entry],
-        is_kept: &(dyn Fn(&String) -> bool + Sync),
-    ) -> anyhow::Result<()> {
+        staying: &[&Entry],
+        usage: &Usage,
+    ) -> anyhow::Result<BTreeSet<String>> {
+        let listed = BTreeSet::from_iter(staying.iter().map(|entry| entry.data_id()));
+        let is_kept =
+            |id: &String| [&listed, &usage.shared, &usage.named].iter().any(|ids| ids.contains(id));
+        let mut doomed = Vec::from_iter(expired.iter().map(|entry| entry.data_id()));
+        doomed.retain(|id| !is_kept(id));
+
         let repositories = self.place.repositories(self.registry.store()).await?;
-        let found = repositories.leaving_free(self.spare_bytes).find(folder).await?;
-        let Some(repository) = found else { return Ok(()) };
+        let repositories = repositories.leaving_free(self.spare_bytes);
+        let repository = match repositories.find(folder).await {
+            Ok(Some(repository)) => repository,
+            Err(error) if !error.is::<Damaged>() => return Err(error),
+            // While a version is listed, its key may yet be put back.
+            _ if !staying.is_empty() || doomed.len() < expired.len() => return Ok(BTreeSet::new()),
+            _ => {
+                catalog.ensure_owned().await?;
+                let removed = Repository::remove_unreadable(repositories.location(folder)).await;
+                let is_gone = unless_refused(removed)?;
+                return Ok(if is_gone { BTreeSet::new() } else { doomed.into_iter().collect() });
+            }
+        };
 
         let tag = timeline_tag(&catalog.timeline);
         let (versions, _) = repository.readable_versions().await?;
         let own = versions.into_iter().filter(|it| it.tags.contains(&tag)).map(|it| it.id);
-        let mut doomed = BTreeSet::from_iter(own.chain(expired.iter().map(|it| it.data_id())));
-        doomed.retain(|id| !is_kept(id));
+        let unlisted = Vec::from_iter(own.filter(|id| !is_kept(id) && !doomed.contains(id)));
+        doomed.extend(unlisted);
 
         catalog.ensure_owned().await?;
         if repository.version_ids().await?.iter().all(|id| doomed.contains(id)) {
-            logging::info!(
-                repository = repository.url(),
-                "removing the backups of a deleted volume"
-            );
-            repository.remove().await
-        } else {
-            repository.prune(&Vec::from_iter(doomed)).await
+            logging::info!(repository = repository.url(), "removing a repository without versions");
+            let is_gone = unless_refused(repository.remove().await)?;
+            return Ok(if is_gone { BTreeSet::new() } else { doomed.into_iter().collect() });
         }
+
+        let sound = staying.iter().filter(|entry| entry.missing_since.is_none());
+        let sound = BTreeSet::from_iter(sound.map(|entry| entry.data_id()));
+        let forgotten = repository.prune_around_damage(&doomed, &|id| sound.contains(id)).await?;
+        Ok(doomed.into_iter().skip(forgotten).collect())
     }
 
     /// The versions that the unlisted snapshots in this master's folder name. Such a snapshot was
@@ -269,6 +331,14 @@ impl Backups {
             Ok(manifests.flat_map(|manifest| manifest.volumes.into_values()).collect())
         };
         tokio::task::spawn_blocking(read).await?
+    }
+}
+
+/// Whether a deletion is done. A locked bucket refuses it until the file is old enough.
+pub(super) fn unless_refused(deleted: anyhow::Result<()>) -> anyhow::Result<bool> {
+    match deleted {
+        Err(error) if bucket::is_refusal(&error) => Ok(false),
+        deleted => deleted.map(|()| true),
     }
 }
 

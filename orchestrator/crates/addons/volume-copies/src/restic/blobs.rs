@@ -151,7 +151,7 @@ impl Repository {
 /// Reads trees. It fetches whole packs, since the trees of a version lie together.
 pub(crate) struct Trees<'a> {
     repository: &'a Repository,
-    index: &'a Index,
+    pub(crate) index: &'a Index,
     packs: BTreeMap<Id, Bytes>,
 }
 
@@ -187,21 +187,25 @@ impl<'a> Trees<'a> {
         Ok(tokio::task::spawn_blocking(open).await??)
     }
 
-    /// Adds a tree and all below it to `blobs`. Trees that are in it already are not read.
-    pub(crate) async fn collect(
+    /// A tree and all blobs below it, without the `known` ones. A known tree is not read.
+    pub(crate) async fn blobs_beyond(
         &mut self,
         top: Id,
-        blobs: &mut HashSet<Handle>,
-    ) -> anyhow::Result<()> {
+        known: &HashSet<Handle>,
+    ) -> anyhow::Result<HashSet<Handle>> {
+        let mut blobs = HashSet::new();
         let mut waiting = vec![top];
         while let Some(id) = waiting.pop() {
-            if blobs.insert((BlobType::Tree, id)) {
-                for node in self.load(id).await?.nodes {
-                    waiting.extend(node.subtree);
-                    blobs.extend(node.content.into_iter().flatten().map(|id| (BlobType::Data, id)));
-                }
+            let tree = (BlobType::Tree, id);
+            if known.contains(&tree) || !blobs.insert(tree) {
+                continue;
+            }
+            for node in self.load(id).await?.nodes {
+                waiting.extend(node.subtree);
+                let chunks = node.content.into_iter().flatten().map(|id| (BlobType::Data, id));
+                blobs.extend(chunks.filter(|chunk| !known.contains(chunk)));
             }
         }
-        Ok(())
+        Ok(blobs)
     }
 }

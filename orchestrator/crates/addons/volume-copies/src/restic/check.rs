@@ -1,11 +1,12 @@
-//! Reads all of a repository, and names each damaged file and each version that it spoils.
+//! Reads all of a repository, and names each damaged file and each version that it spoils. A rotten
+//! pack is [noted](Rot), so that no backup builds on it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 
 use crate::restic::blobs::Trees;
 use crate::restic::encoding::Id;
 use crate::restic::files::FileType;
-use crate::restic::index::{Handle, Index};
+use crate::restic::index::{Handle, Index, Rot};
 use crate::restic::lock::Lock;
 use crate::restic::pack::Pack;
 use crate::restic::{Damaged, Locked, Repository, Version};
@@ -17,6 +18,8 @@ pub struct Report {
     pub versions: Vec<(Version, Option<Damaged>)>,
     /// All damaged files, whether a version needs them or not.
     pub damaged: Vec<Damaged>,
+    /// The ids of the rotten packs among them.
+    pub rotten: BTreeSet<String>,
     /// The size of the packs that were read.
     pub bytes: u64,
 }
@@ -58,22 +61,21 @@ impl Repository {
         // Read the versions before the index, so that one which is saved meanwhile does not seem to
         // lack its blobs.
         let (files, damaged) = self.snapshot_files().await?;
-        let index = self.load_index().await?;
+        let mut index = self.load_index().await?;
         let mut report = Report { damaged, ..Report::default() };
         report.damaged.extend(index.damaged.iter().cloned());
         report.damaged.extend(index.lost.iter().map(|(_, damaged)| damaged.clone()));
 
-        let mut spoiled = HashMap::new();
-        for pack in &index.packs {
-            report.bytes += pack.size();
-            if let Some((damaged, blobs)) = self.check_pack(pack.clone()).await? {
-                spoiled.extend(blobs.into_iter().map(|blob| ((pack.id, blob), damaged.clone())));
-                report.damaged.push(damaged);
-            }
+        report.bytes = index.packs.iter().map(Pack::size).sum();
+        for pack in self.check_packs(&mut index, &|_| true).await? {
+            report.damaged.push(self.rotten(pack));
+            report.rotten.insert(pack.to_string());
         }
 
+        let mut trees = Trees::new(self, &index);
+        let mut whole = HashSet::new();
         for (id, file) in files {
-            let fault = self.check_version(&index, file.tree, &spoiled).await?;
+            let fault = self.check_version(&mut trees, file.tree, &mut whole).await?;
             if let Some(fault) = &fault
                 && report.damaged.iter().all(|known| known.file != fault.file)
             {
@@ -84,41 +86,76 @@ impl Repository {
         Ok(report)
     }
 
-    /// If the pack is damaged: how, and the blobs that cannot be read.
-    async fn check_pack(&self, pack: Pack) -> anyhow::Result<Option<(Damaged, Vec<Handle>)>> {
-        let this = self.clone();
+    /// Reads the chosen packs, and returns the rotten ones. `index` learns of them, and so do the
+    /// repository's notes if they can be written.
+    pub(crate) async fn check_packs(
+        &self,
+        index: &mut Index,
+        is_chosen: &(dyn Fn(&Pack) -> bool + Sync),
+    ) -> anyhow::Result<Vec<Id>> {
+        let mut rotten = Vec::new();
+        for pack in index.packs.iter().filter(|pack| is_chosen(pack)) {
+            match self.check_pack(pack.clone()).await? {
+                Some(rot) => {
+                    rotten.push(pack.id);
+                    let known = index.rotten.insert(pack.id, rot.blobs.clone());
+                    if known.is_none_or(|known| !known.is_superset(&rot.blobs))
+                        && let Ok(note) = self.save_note(rot).await
+                    {
+                        index.notes.insert(note, pack.id);
+                    }
+                }
+                None => {
+                    // The file may have been put back from a copy.
+                    index.rotten.remove(&pack.id);
+                    for (note, _) in index.notes.iter().filter(|(_, noted)| **noted == pack.id) {
+                        let _ = self.files.delete(&FileType::Index.path(*note)).await;
+                    }
+                }
+            }
+        }
+
+        index.locate_blobs();
+        Ok(rotten)
+    }
+
+    /// Reads a pack; `None` if it is sound.
+    pub(crate) async fn check_pack(&self, pack: Pack) -> anyhow::Result<Option<Rot>> {
+        let key = self.key.clone();
         let path = FileType::Pack.path(pack.id);
-        let bytes = self.files.get(&path).await?.unwrap_or_default();
+        // It was just listed, so it is pruned or its disk is gone. Neither must be noted as rot.
+        let bytes = self.files.get(&path).await?;
+        let bytes = bytes.ok_or_else(|| self.files.damaged(&path, "it is missing"))?;
 
         let check = move || {
             let unreadable = pack.blobs.iter().filter(|blob| {
-                blob.slice(&bytes).and_then(|sealed| blob.open(&this.key, sealed)).is_err()
+                blob.slice(&bytes).and_then(|sealed| blob.open(&key, sealed)).is_err()
             });
-            let unreadable = Vec::from_iter(unreadable.map(|blob| (blob.kind, blob.id)));
-            let cause = match (Id::of(&bytes) == pack.id, unreadable.is_empty()) {
-                (true, true) => return None,
-                (true, false) => "a blob in it does not match its hash",
-                (false, _) => "its content does not match its name",
-            };
-            Some((this.files.damaged(&path, cause), unreadable))
+            let blobs = BTreeSet::from_iter(unreadable.map(|blob| blob.id));
+            let is_sound = blobs.is_empty() && Id::of(&bytes) == pack.id;
+            (!is_sound).then_some(Rot { pack: pack.id, blobs })
         };
         Ok(tokio::task::spawn_blocking(check).await?)
     }
 
     /// A damaged file that keeps the version with the tree `top` from being restored, if any.
-    async fn check_version(
+    /// `whole` has the blobs of versions that were found whole, and gains this one's if it is too.
+    pub(crate) async fn check_version(
         &self,
-        index: &Index,
+        trees: &mut Trees<'_>,
         top: Id,
-        spoiled: &HashMap<(Id, Handle), Damaged>,
+        whole: &mut HashSet<Handle>,
     ) -> anyhow::Result<Option<Damaged>> {
-        let mut blobs = HashSet::new();
-        if let Err(error) = Trees::new(self, index).collect(top, &mut blobs).await {
-            return error.downcast().map(Some);
+        let index = trees.index;
+        let blobs = match trees.blobs_beyond(top, whole).await {
+            Ok(blobs) => blobs,
+            Err(error) => return error.downcast().map(Some),
+        };
+        if let Some(lacking) = blobs.iter().find(|handle| !index.has(**handle)) {
+            return Ok(Some(index.missing(self, *lacking)));
         }
-        Ok(blobs.into_iter().find_map(|handle| match index.find(handle) {
-            Some((pack, _)) => spoiled.get(&(pack, handle)).cloned(),
-            None => Some(index.missing(self, handle)),
-        }))
+
+        whole.extend(blobs);
+        Ok(None)
     }
 }

@@ -16,7 +16,7 @@
 //! | `encoding`, `key`, `pack`, `tree` | the format |
 //! | `files`, `index`, `lock`, `version`, `blobs` | reading and writing its parts |
 //! | `backup`, `restore` | a repository as a sink of files, and a version as a source |
-//! | `prune`, `check` | maintenance |
+//! | `prune`, `check`, `survey` | maintenance |
 
 mod encoding;
 mod key;
@@ -31,6 +31,7 @@ mod backup;
 mod restore;
 mod prune;
 mod check;
+mod survey;
 #[cfg(test)]
 mod tests;
 
@@ -52,6 +53,7 @@ use self::key::Key;
 pub(crate) use self::key::{random, stretch};
 pub use self::lock::Locked;
 pub(crate) use self::restore::Restore;
+pub(crate) use self::survey::{Loss, Losses};
 pub(crate) use self::version::Version;
 
 const FORMAT: u64 = 2;

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Each blob and the header are encrypted alone. The header repeats what the index has about the
-//! pack, so that restic can rebuild a lost index.
+//! pack, so that a lost index can be rebuilt.
 
 use anyhow::{Context as _, ensure};
 use serde::{Deserialize, Serialize};
@@ -96,6 +96,26 @@ pub(crate) struct Pack {
 }
 
 impl Pack {
+    /// Parses a decrypted header; `None` if it is malformed.
+    pub(crate) fn from_header(id: Id, mut header: &[u8]) -> Option<Self> {
+        fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
+            rest.split_off(..N)?.try_into().ok()
+        }
+
+        let mut blobs = Vec::new();
+        let mut offset = 0;
+        while let Some([flags]) = take(&mut header) {
+            let kind = if flags & 1 == 0 { BlobType::Data } else { BlobType::Tree };
+            let length = u32::from_le_bytes(take(&mut header)?);
+            let uncompressed_length =
+                if flags & 2 == 0 { None } else { Some(u32::from_le_bytes(take(&mut header)?)) };
+            let id = Id(take(&mut header)?);
+            blobs.push(Blob { id, kind, offset, length, uncompressed_length });
+            offset = offset.checked_add(length)?;
+        }
+        Some(Self { id, blobs })
+    }
+
     /// The size that the pack's file must have.
     pub(crate) fn size(&self) -> u64 {
         // A header entry has a type (1 byte), one or two lengths (4 each) and an id (32).

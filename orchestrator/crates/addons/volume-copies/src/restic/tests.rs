@@ -1,13 +1,14 @@
 //! Whole repositories in a folder: what is kept, what a kill or damage at any place does, and what
 //! the program `restic` makes of them.
 
-use std::collections::BTreeMap;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{fs, io};
 
 use anyhow::Result;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tempfile::tempdir;
 
 use super::*;
@@ -17,18 +18,38 @@ use volume_files::{
 
 const PASSWORD: &str = "golden";
 
-/// Makes every write and deletion fail from some moment on, as after a kill.
+/// The ways in which the place of a repository fails.
 pub(crate) struct Faults {
+    /// After so many, every write and deletion fails, as after a kill.
     writes_left: AtomicUsize,
+    /// The disk is full until one of these files is deleted.
+    full_while: Mutex<Vec<PathBuf>>,
+    /// No file in this folder may be deleted.
+    locked_folder: Mutex<Option<&'static str>>,
 }
 
 impl Default for Faults {
     fn default() -> Self {
-        Self { writes_left: usize::MAX.into() }
+        Self {
+            writes_left: usize::MAX.into(),
+            full_while: Mutex::default(),
+            locked_folder: Mutex::default(),
+        }
     }
 }
 
 impl Faults {
+    pub(crate) fn ensure_room(&self) -> io::Result<()> {
+        let files = self.full_while.lock();
+        let is_full = !files.is_empty() && files.iter().all(|file| file.exists());
+        if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
+    pub(crate) fn ensure_deletable(&self, path: &str) -> io::Result<()> {
+        let is_locked = self.locked_folder.lock().is_some_and(|folder| path.starts_with(folder));
+        if is_locked { Err(io::ErrorKind::PermissionDenied.into()) } else { Ok(()) }
+    }
+
     pub(crate) fn count_write(&self) -> Result<()> {
         let less = |left: usize| left.checked_sub(1);
         let counted = self.writes_left.try_update(Ordering::SeqCst, Ordering::SeqCst, less);
@@ -347,12 +368,124 @@ async fn each_damaged_file_is_named_and_no_version_is_restored_wrongly() -> Resu
         let _ = repository.prune(&[]).await;
         assert_eq!(files_in(&dir.path().join("data")), packs, "a prune keeps what may be repaired");
 
-        // The remedy of the manual.
-        fs::remove_file(&path)?;
+        // The next backup does not build on what the check has found, and a prune clears it away.
         let next = save(&repository, &files).await?;
-        repository.prune(&[]).await?;
+        assert!(load(&repository, &next.id).await? == files, "{name}");
+        repository.prune(std::slice::from_ref(&version.id)).await?;
         assert_sound(&repository, &[(&next, &files)]).await?;
+        assert!(!path.exists() && repository.load_index().await?.notes.is_empty(), "{name}");
     }
+    Ok(())
+}
+
+/// The largest pack, which holds chunks.
+fn data_pack(dir: &Path) -> PathBuf {
+    let packs = files_in(&dir.join("data")).into_iter();
+    packs.max_by_key(|pack| pack.metadata().expect("ours").len()).expect("there is one")
+}
+
+fn flip_a_bit(file: &Path) -> Result<()> {
+    let mut bytes = fs::read(file)?;
+    bytes[20] ^= 1;
+    Ok(fs::write(file, bytes)?)
+}
+
+#[tokio::test]
+async fn rot_in_a_new_pack_is_found_and_the_next_backup_heals_the_version() -> Result<()> {
+    let dir = tempdir()?;
+    let repository = create(dir.path()).await?;
+    let files = Memory::of_noise(0..3, 4096);
+    let ids = [save(&repository, &files).await?.id];
+    flip_a_bit(&data_pack(dir.path()))?;
+
+    assert!(repository.survey(&ids, &[]).await?.packs.iter().all(|pack| !pack.is_new));
+    let mut rotten = BTreeSet::new();
+    for pack in repository.survey(&[], &ids).await?.packs {
+        if pack.is_new && repository.is_rotten(&pack).await? {
+            rotten.insert(pack.id());
+        }
+    }
+
+    for (handle, unnoted) in [(repository.clone().read_only(), 1), (repository.clone(), 0)] {
+        assert_eq!(handle.mend(&ids, &mut rotten).await?.len(), 1);
+        assert_eq!(rotten.len(), unnoted);
+    }
+    assert!((4096..8192).contains(&save(&repository, &files).await?.bytes_added), "one chunk");
+    assert!(repository.survey(&ids, &[]).await?.losses.is_empty());
+    assert!(load(&repository, &ids[0]).await? == files);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_pack_that_is_put_back_counts_again_and_a_lost_index_is_rebuilt() -> Result<()> {
+    let dir = tempdir()?;
+    let repository = create(dir.path()).await?;
+    let version = save(&repository, &everything()).await?;
+    let pack = data_pack(dir.path());
+    flip_a_bit(&pack)?;
+    assert_eq!(repository.check().await?.rotten.len(), 1);
+    flip_a_bit(&pack)?;
+    assert_sound(&repository, &[(&version, &everything())]).await?;
+
+    fs::remove_dir_all(dir.path().join("index"))?;
+    let ids = [version.id.clone()];
+    assert_eq!(repository.survey(&ids, &[]).await?.losses.len(), 1);
+    assert!(repository.mend(&ids, &mut BTreeSet::new()).await?.is_empty());
+    assert_sound(&repository, &[(&version, &everything())]).await
+}
+
+#[tokio::test]
+async fn a_version_that_is_known_to_be_damaged_stops_no_prune() -> Result<()> {
+    let dir = tempdir()?;
+    let repository = create(dir.path()).await?;
+    let damaged = save(&repository, &Memory::of_noise(0..2, 4096)).await?;
+    fs::remove_file(data_pack(dir.path()))?;
+    let forgotten = [save(&repository, &Memory::of_noise(2..4, 64 << 10)).await?.id];
+    let files = Memory::of_noise(4..6, 4096);
+    let kept = save(&repository, &files).await?;
+
+    assert!(repository.prune(&forgotten).await.is_err_and(|error| error.is::<Damaged>()));
+    assert!(size_of(&dir.path().join("data")) > 128 << 10);
+    repository.prune_around_damage(&forgotten, &|id| *id != damaged.id).await?;
+    assert!(size_of(&dir.path().join("data")) < 16 << 10);
+    assert!(load(&repository, &kept.id).await? == files);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_prune_needs_not_one_free_byte() -> Result<()> {
+    let dir = tempdir()?;
+    let repository = create(dir.path()).await?;
+    let (old, new) = (Memory::of_noise(0..2, 4096), Memory::of_noise(2..4, 4096));
+    let (forgotten, kept) = ([save(&repository, &old).await?.id], save(&repository, &new).await?);
+
+    *repository.files.faults.full_while.lock() = files_in(&dir.path().join("data"));
+    repository.prune(&forgotten).await?;
+    assert_eq!(files_in(&dir.path().join("data")).len(), 2);
+    assert_sound(&repository, &[(&kept, &new)]).await
+}
+
+#[tokio::test]
+async fn a_prune_that_may_not_delete_a_file_writes_no_more_at_each_retry() -> Result<()> {
+    let dir = tempdir()?;
+    let repository = create(dir.path()).await?;
+    let (old, new) = (Memory::of_noise(0..8, 16 << 10), Memory::of_noise(6..10, 16 << 10));
+    let (forgotten, kept) = ([save(&repository, &old).await?.id], save(&repository, &new).await?);
+
+    for folder in ["snapshots", "index", "data"] {
+        *repository.files.faults.locked_folder.lock() = Some(folder);
+        for _ in 0..2 {
+            repository.prune(&forgotten).await?;
+        }
+        let before = files_in(dir.path()).len();
+        repository.prune(&forgotten).await?;
+        assert!(files_in(dir.path()).len() <= before, "{folder}");
+        assert_sound(&repository, &[(&kept, &new)]).await?;
+    }
+
+    *repository.files.faults.locked_folder.lock() = None;
+    repository.prune(&forgotten).await?;
+    assert!(size_of(&dir.path().join("data")) < 72 << 10);
     Ok(())
 }
 

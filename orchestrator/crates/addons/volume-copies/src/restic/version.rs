@@ -96,13 +96,18 @@ impl Repository {
         let mut files = Vec::new();
         let mut damaged = Vec::new();
         for id in self.files.list(FileType::Snapshot).await?.into_keys() {
-            match self.load_json::<SnapshotFile>(FileType::Snapshot, id).await {
+            match self.load_snapshot(id).await {
                 Ok(file) => files.extend(file.map(|file| (id, file))),
                 Err(error) => damaged.push(error.downcast()?),
             }
         }
         files.sort_by_key(|(_, file)| file.time.0);
         Ok((files, damaged))
+    }
+
+    /// `None` if the file is missing.
+    pub(crate) async fn load_snapshot(&self, id: Id) -> anyhow::Result<Option<SnapshotFile>> {
+        self.load_json(FileType::Snapshot, id).await
     }
 
     /// The snapshot file whose id begins with `prefix`.
@@ -116,6 +121,6 @@ impl Repository {
         let mut found = all.into_keys().filter(|id| id.to_string().starts_with(prefix));
         let id = found.next().ok_or_else(absent)?;
         ensure!(found.next().is_none(), "several versions begin with {prefix:?}");
-        Ok((id, self.load_json(FileType::Snapshot, id).await?.with_context(absent)?))
+        Ok((id, self.load_snapshot(id).await?.with_context(absent)?))
     }
 }

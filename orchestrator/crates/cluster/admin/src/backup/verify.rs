@@ -1,5 +1,6 @@
 //! `orchestrator snapshot verify`: a restore into a temporary folder, and a check of all that a
-//! restore of another moment would read. It fails unless the workloads would come back.
+//! restore of another moment would read. It fails unless the workloads would come back. Damage that
+//! only spoils earlier moments is a warning.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,10 +13,11 @@ use backup_state::settings::Values;
 use flags::snapshots::{Settings, SnapshotFlags};
 use host::swap::Staging;
 use registry::Registry;
-use store::backup::Verified;
+use store::backup::{Error, Verified};
 use volume_copies::backup::{Facts, KnownPlace, Place};
 
 use crate::backup::changes::{self, Wanted};
+use crate::backup::check::{self, Suspects};
 use crate::backup::master::Master;
 use crate::backup::restored_volumes::Verdict;
 use crate::backup::source::Source;
@@ -55,16 +57,38 @@ pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
             }
         };
 
+    let mut has_damage = false;
+    let verified =
+        Box::pin(try_restores(&given, &wanted, &flags, data_dir, &running, &mut has_damage)).await;
+    if is_own_newest
+        && (has_damage || verified.is_err())
+        && let Ok(master) = Master::of_command(&args.target, &args.places)
+    {
+        check::record(&master, &args.target, Suspects::Everything).await?;
+    }
+    verified
+}
+
+/// Makes trial restores of `given`, until no prune has got in the way of one. It sets `has_damage`
+/// if a file of the volumes or images is damaged.
+async fn try_restores(
+    given: &Path,
+    wanted: &Wanted,
+    flags: &SnapshotFlags,
+    data_dir: &Path,
+    running: &Facts,
+    has_damage: &mut bool,
+) -> anyhow::Result<()> {
     // Not /tmp, which may be memory.
     let disk = std::env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from);
     let mut attempts = 1..ATTEMPTS_MAX;
     loop {
         let trial = tempfile::Builder::new().prefix("orchestrator-verify-").tempdir_in(&disk);
         let trial = trial.with_context(|| format!("cannot write to {}", disk.display()))?;
-        let found = Source::find(&given, wanted.clone(), &flags, data_dir, trial.path()).await;
+        let found = Source::find(given, wanted.clone(), flags, data_dir, trial.path()).await;
         let mut source = found.with_context(|| format!("cannot restore {}", given.display()))?;
 
-        let verified = Box::pin(verify(&mut source, trial.path(), &running)).await;
+        let verified = Box::pin(verify(&mut source, trial.path(), running, has_damage)).await;
         if verified.is_ok()
             || attempts.next().is_none()
             || !was_pruned(&source.volumes, &source.timelines.listed).await
@@ -87,13 +111,27 @@ async fn running_cluster(args: &Verify, is_own_newest: bool) -> anyhow::Result<F
         .await
 }
 
-async fn verify(source: &mut Source, trial: &Path, running: &Facts) -> anyhow::Result<()> {
+async fn verify(
+    source: &mut Source,
+    trial: &Path,
+    running: &Facts,
+    has_damage: &mut bool,
+) -> anyhow::Result<()> {
     if let Some(wanted) = &source.changes {
         let verified = changes::verify(&source.folder.place, wanted.timeline.as_deref(), trial);
-        let Verified { timeline, snapshots, gaps, newest, .. } = verified.await?;
-        let timeline = source.catalog.as_ref().unwrap_or(&timeline);
-        let counts = format!("snapshots: {snapshots}, gaps: {gaps}");
-        line("ok", "changes", &format!("timeline {timeline} up to {} ({counts})", newest.time))?;
+        match verified.await {
+            Ok(Verified { timeline, snapshots, gaps, newest, .. }) => {
+                let timeline = source.catalog.as_ref().unwrap_or(&timeline);
+                let counts = format!("snapshots: {snapshots}, gaps: {gaps}");
+                let text = format!("timeline {timeline} up to {} ({counts})", newest.time);
+                line("ok", "changes", &text)?;
+            }
+            // The trial restore shows whether the newest moment needs what is damaged.
+            Err(error) if matches!(error.downcast_ref(), Some(Error::Damaged { .. })) => {
+                line("warning", "changes", &format!("{error:#}"))?;
+            }
+            Err(error) => return Err(error),
+        }
     }
 
     let destination = Destination {
@@ -129,6 +167,10 @@ async fn verify(source: &mut Source, trial: &Path, running: &Facts) -> anyhow::R
         match verdict {
             Verdict::Ok(text) => line("ok", subject, &text)?,
             Verdict::Warning(text) => line("warning", subject, &text)?,
+            Verdict::Damaged(text) => {
+                *has_damage = true;
+                line("warning", subject, &text)?;
+            }
             Verdict::Failed(text) => failures.push(text),
         }
     }

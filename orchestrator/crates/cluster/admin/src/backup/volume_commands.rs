@@ -1,9 +1,11 @@
 //! The sub-commands of `volume` that work on the backups. They need the place and the cluster's
 //! secret, so they run on a master, as those of `snapshot` do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
+use tokio::time::timeout;
 
 use backup_state::catalog::{self, Entry, Files, Origin};
 use base::size;
@@ -14,13 +16,15 @@ use tasks::Tasks;
 use volume_copies::backup::volume::ENABLED;
 use volume_copies::backup::{Sources, volumes};
 
-use crate::backup::check::{self, Checked};
+use crate::backup::check::{self, Checked, Suspects};
 use crate::backup::master::{self, Master};
 use crate::backup::print;
 use crate::backup::save::save_volume;
 use crate::datastore::maintenance::Target;
 
 const OFF: &str = "volumes are not backed up; start `up` with --backup-url";
+/// How long a listing waits for a former backup place, whose server may be gone.
+const FORMER_PLACE_TIMEOUT: Duration = Duration::from_secs(10);
 
 // A doc comment would replace the help of `volume`.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -83,9 +87,13 @@ impl VolumeCommand {
             ensure!(!sources.is_empty(), OFF);
             let entries = cluster.select(sources.entries().await?, claim)?;
             match self {
-                Self::Verify(_) => Box::pin(verify(&sources, &entries)).await,
+                Self::Verify(_) => {
+                    Box::pin(verify(&master, &cluster.target, &sources, &entries)).await
+                }
                 Self::Password(_) => password(&master, &sources, &entries).await,
-                Self::Backup(_) | Self::Backups(_) => list(&entries),
+                Self::Backup(_) | Self::Backups(_) => {
+                    list(&entries, &lost(&sources, &entries).await?)
+                }
             }
         };
 
@@ -104,7 +112,8 @@ impl Cluster {
         format!("{}/{claim}", self.namespace.as_deref().unwrap_or("default"))
     }
 
-    /// The versions of a claim, whichever volumes it has had, or of one volume.
+    /// The versions of a claim, whichever volumes it has had, or of one volume. Without a
+    /// claim, those of the namespace or all.
     fn select(
         &self,
         mut entries: Vec<Entry>,
@@ -112,7 +121,13 @@ impl Cluster {
     ) -> anyhow::Result<Vec<Entry>> {
         match (claim, &self.namespace) {
             (None, None) => {}
-            (None, Some(_)) => bail!("-n needs a claim; leave out both to select all backups"),
+            (None, Some(namespace)) => {
+                let prefix = format!("{namespace}/");
+                entries.retain(|entry| {
+                    let claim = entry.files().and_then(|files| files.claim.as_ref());
+                    claim.is_some_and(|claim| claim.starts_with(&prefix))
+                });
+            }
             (Some(claim), _) => {
                 let title = self.title(claim);
                 let is_meant =
@@ -157,7 +172,31 @@ impl Cluster {
     }
 }
 
-fn list(entries: &[Entry]) -> anyhow::Result<()> {
+/// The ids of the versions that cannot be restored. Nothing scrubs a former place, so that is asked.
+async fn lost(sources: &Sources, entries: &[Entry]) -> anyhow::Result<BTreeSet<String>> {
+    let mut former = sources.superseded_repositories().await?;
+    former.retain(|folder| catalog::versions(entries).any(|(_, it)| it.repository == *folder));
+
+    let mut found = BTreeSet::new();
+    let look = async {
+        for folder in &former {
+            if let Ok((_, repository)) = sources.find(folder, "").await {
+                found.extend(repository.version_ids().await.unwrap_or_default());
+            }
+        }
+    };
+    if timeout(FORMER_PLACE_TIMEOUT, Box::pin(look)).await.is_err() {
+        print("warning: the former backup location does not answer")?;
+    }
+
+    let lost = catalog::versions(entries).filter(|(entry, files)| {
+        entry.missing_since.is_some()
+            || (former.contains(&files.repository) && !found.contains(&files.id))
+    });
+    Ok(lost.map(|(_, files)| files.id.clone()).collect())
+}
+
+fn list(entries: &[Entry], lost: &BTreeSet<String>) -> anyhow::Result<()> {
     let mut versions = Vec::from_iter(catalog::versions(entries));
     versions.sort_by_key(|(_, files)| &files.claim);
     let rows = versions.into_iter().map(|(entry, files)| {
@@ -165,7 +204,7 @@ fn list(entries: &[Entry]) -> anyhow::Result<()> {
             files.claim.as_deref().unwrap_or("<none>").to_owned(),
             format!("{:.8}", files.id),
             format!("{:.0}", entry.time),
-            if entry.missing_since.is_some() {
+            if lost.contains(&files.id) {
                 "<missing>".to_owned()
             } else {
                 size::decimal(files.bytes)
@@ -181,7 +220,12 @@ fn list(entries: &[Entry]) -> anyhow::Result<()> {
     print(base::table::render([header].into_iter().chain(rows)).trim_end())
 }
 
-async fn verify(sources: &Sources, entries: &[Entry]) -> anyhow::Result<()> {
+async fn verify(
+    master: &Master,
+    target: &Target,
+    sources: &Sources,
+    entries: &[Entry],
+) -> anyhow::Result<()> {
     let mut by_repository = BTreeMap::<_, Vec<_>>::new();
     for (entry, files) in catalog::versions(entries) {
         let versions: &mut Vec<(&Entry, &Files)> =
@@ -196,10 +240,12 @@ async fn verify(sources: &Sources, entries: &[Entry]) -> anyhow::Result<()> {
 
     let superseded = sources.superseded_repositories().await?;
     let mut unsound = 0;
+    let mut suspects = BTreeMap::new();
     for versions in by_repository.values() {
         let (_, newest) = versions[versions.len() - 1];
         let title = newest.claim.as_ref().unwrap_or(&newest.volume);
-        let is_sound = match verify_repository(sources, title, versions).await {
+        let mut rotten = BTreeSet::new();
+        let is_sound = match verify_repository(sources, title, versions, &mut rotten).await {
             Ok(is_sound) => is_sound,
             Err(error) if superseded.contains(&newest.repository) => {
                 print(&format!(
@@ -213,6 +259,12 @@ async fn verify(sources: &Sources, entries: &[Entry]) -> anyhow::Result<()> {
             }
         };
         unsound += usize::from(!is_sound);
+        if !is_sound || versions.iter().any(|(entry, _)| entry.missing_since.is_some()) {
+            suspects.insert(newest.repository.clone(), rotten);
+        }
+    }
+    if !suspects.is_empty() {
+        check::record(master, target, Suspects::Repositories(suspects)).await?;
     }
 
     ensure!(
@@ -223,11 +275,13 @@ async fn verify(sources: &Sources, entries: &[Entry]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints what is wrong with the `versions` of one repository, and returns whether nothing is.
+/// Prints what is wrong with the `versions` of one repository, and returns whether all come back.
+/// `rotten` gains the packs with a wrong content.
 async fn verify_repository(
     sources: &Sources,
     title: &str,
     versions: &[(&Entry, &Files)],
+    rotten: &mut BTreeSet<String>,
 ) -> anyhow::Result<bool> {
     let (_, newest) = versions[versions.len() - 1];
     let (_, repository) = match sources.find(&newest.repository, &newest.id).await {
@@ -235,7 +289,8 @@ async fn verify_repository(
         Err(error) => sources.find(&newest.repository, "").await.map_err(|_| error)?,
         Ok(found) => found,
     };
-    let Checked { sound, damage, bytes } = check::repository(&repository).await?;
+    let Checked { sound, damage, rotten: packs, bytes } = check::repository(&repository).await?;
+    rotten.extend(packs);
     for line in &damage {
         print(&format!("{title}: {line}"))?;
     }
@@ -261,7 +316,10 @@ async fn verify_repository(
         whole.len(),
         size::decimal(bytes)
     ))?;
-    Ok(damage.is_empty() && spoiled.is_empty())
+    if !damage.is_empty() && spoiled.is_empty() {
+        print(&format!("{title}: no version needs what is damaged, and a later prune deletes it"))?;
+    }
+    Ok(spoiled.is_empty())
 }
 
 async fn password(master: &Master, sources: &Sources, entries: &[Entry]) -> anyhow::Result<()> {

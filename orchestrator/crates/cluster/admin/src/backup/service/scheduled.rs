@@ -152,6 +152,13 @@ impl Snapshotter<'_> {
         }
 
         let entries = catalog.stored.snapshot_entries().await?;
+        // A restore would take the newest, and fail.
+        let mut in_place =
+            entries.iter().filter(|it| it.snapshot().is_some_and(Snapshot::is_in_place));
+        if in_place.next_back().is_some_and(|newest| newest.missing_since.is_some()) {
+            return Ok(true);
+        }
+
         let mut snapshots = catalog::snapshots(&entries).into_iter();
         Ok(match snapshots.rfind(|(entry, _)| entry.timeline == catalog.timeline) {
             // The last turn's snapshot went elsewhere: backups were off, or the folder was unmounted.
