@@ -13,6 +13,7 @@ use registry::key::BACKUP_REPORTS;
 use registry::{ListOptions, Registry};
 use store_client::{Store, Txn};
 
+use crate::backup::damage::Vanished;
 use crate::backup::images::Blobs;
 use crate::backup::sets;
 use crate::backup::volume::{self, Volume};
@@ -27,6 +28,8 @@ pub struct Facts {
     /// The claims of each pod that may use more than one of the volumes.
     pub claims_of_pods: Vec<Vec<Key>>,
     pub blobs: Blobs,
+    /// Set if the place was emptied before this catalog began.
+    pub(crate) vanished: Option<Vanished>,
 }
 
 impl Facts {
@@ -38,6 +41,7 @@ impl Facts {
             let stored = Stored::new(registry.store(), place_id);
             facts.heartbeat = stored.heartbeat().await?;
             facts.entries = stored.entries().await?;
+            facts.vanished = Vanished::read(registry.store(), place_id).await?;
         }
 
         // After the entries, so that a volume with a version is absent only if it was deleted.

@@ -25,6 +25,8 @@ pub(crate) enum Subject<'a> {
     Beginning,
     /// Pruning, and comparing the catalog with the place.
     Maintenance,
+    /// Reading the backups in the background.
+    Scrub,
     /// The repository of this PersistentVolume, or of the images.
     Volume(&'a str),
     /// The versions that a snapshot is about to name. Each save has a lock of its own.
@@ -36,6 +38,7 @@ impl Subject<'_> {
         let name = match self {
             Self::Beginning => "beginning".to_owned(),
             Self::Maintenance => "maintenance".to_owned(),
+            Self::Scrub => "scrub".to_owned(),
             Self::Volume(name) => format!("volumes/{name}"),
             Self::Snapshot(token) => format!("snapshots/{token}"),
         };

@@ -224,7 +224,7 @@ impl Backups {
         let repositories = self.place.writable_repositories(store).await?;
         let repositories = repositories.leaving_free(self.spare_bytes.saturating_add(for_snapshot));
         let folder = repository_folder(catalog, &files.volume).await?;
-        let repository = repositories.open_or_create(&folder).await?;
+        let (repository, folder) = repositories.open_for_backup(folder, &catalog.timeline).await?;
         let backup = self.begin_backup(&repository, &folder, tags).await?;
         files.repository = folder;
         Ok((backup, repository))

@@ -59,8 +59,6 @@ pub(crate) struct Files {
     pub(crate) is_read_only: bool,
     #[cfg(test)]
     pub(crate) faults: std::sync::Arc<crate::restic::tests::Faults>,
-    #[cfg(test)]
-    pub(crate) refuses_deletions: bool,
 }
 
 impl Files {
@@ -70,8 +68,6 @@ impl Files {
             is_read_only: false,
             #[cfg(test)]
             faults: Default::default(),
-            #[cfg(test)]
-            refuses_deletions: false,
         }
     }
 
@@ -92,6 +88,8 @@ impl Files {
 
     pub(crate) async fn put(&self, path: &str, content: Bytes) -> anyhow::Result<()> {
         self.ensure_writable()?;
+        #[cfg(test)]
+        self.faults.ensure_room()?;
         if path.starts_with(FileType::Pack.folder()) {
             return self.location.put(path, content).await;
         }
@@ -102,9 +100,7 @@ impl Files {
     pub(crate) async fn delete(&self, path: &str) -> anyhow::Result<()> {
         self.ensure_writable()?;
         #[cfg(test)]
-        if self.refuses_deletions {
-            return Err(std::io::Error::from(std::io::ErrorKind::PermissionDenied).into());
-        }
+        self.faults.ensure_deletable(path)?;
         self.location.delete(path).await
     }
 

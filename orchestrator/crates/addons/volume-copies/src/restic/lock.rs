@@ -352,8 +352,8 @@ mod tests {
     async fn locks_end_and_are_broken_where_nothing_can_be_deleted() -> anyhow::Result<()> {
         let dir = tempfile::tempdir()?;
         let location = bucket::Location::folder(dir.path());
-        let mut repository = Repository::open_or_create(location, "password").await?;
-        repository.files.refuses_deletions = true;
+        let repository = Repository::open_or_create(location, "password").await?;
+        *repository.files.faults.locked_folder.lock() = Some("");
 
         // A prune that has ended, and one that is cut off.
         Lock::acquire(&repository, true).await?.release().await;
@@ -366,7 +366,7 @@ mod tests {
         backup.confirm().await?;
         backup.release().await;
 
-        repository.files.refuses_deletions = false;
+        *repository.files.faults.locked_folder.lock() = None;
         Lock::acquire(&repository, true).await?.release().await;
         for folder in ["locks", UNLOCKED] {
             assert_eq!(std::fs::read_dir(dir.path().join(folder))?.count(), 0, "{folder}");

@@ -25,7 +25,7 @@ pub(crate) struct Faults {
     /// The disk is full until one of these files is deleted.
     full_while: Mutex<Vec<PathBuf>>,
     /// No file in this folder may be deleted.
-    locked_folder: Mutex<Option<&'static str>>,
+    pub(crate) locked_folder: Mutex<Option<&'static str>>,
 }
 
 impl Default for Faults {

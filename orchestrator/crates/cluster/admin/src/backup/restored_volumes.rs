@@ -13,7 +13,7 @@ use pod_volumes::local_path::{self, trash};
 use registry::{Registry, codec, key};
 use store_client::{Range, Store};
 use volume_copies::backup::images::Blobs;
-use volume_copies::backup::{Facts, Place, Repositories, volume, volumes};
+use volume_copies::backup::{Damaged, Facts, Place, Repositories, volume, volumes};
 
 use crate::backup::check::{self, Checked};
 
@@ -48,6 +48,8 @@ struct Volume {
 pub(crate) enum Verdict {
     Ok(String),
     Warning(String),
+    /// A damaged file. Whether a volume needs it has a verdict of its own.
+    Damaged(String),
     Failed(String),
 }
 
@@ -180,10 +182,18 @@ impl Volumes {
         for folder in BTreeSet::from_iter(catalog::versions(entries).map(|(_, it)| &it.repository))
         {
             // A repository that is gone matters only if a volume needs it, which shows below.
-            let Some(repository) = repositories.find(folder).await? else { continue };
+            let repository = match repositories.find(folder).await {
+                Ok(Some(repository)) => repository,
+                Ok(None) => continue,
+                Err(error) => {
+                    let damaged = error.downcast::<Damaged>()?;
+                    verdicts.push(("volume", Verdict::Damaged(damaged.to_string())));
+                    continue;
+                }
+            };
             let Checked { sound: ids, damage, .. } = check::repository(&repository).await?;
             sound.extend(ids);
-            verdicts.extend(damage.into_iter().map(|text| ("volume", Verdict::Failed(text))));
+            verdicts.extend(damage.into_iter().map(|text| ("volume", Verdict::Damaged(text))));
         }
 
         verdicts.extend(self.local.iter().map(|it| ("volume", self.judge(it, entries, &sound))));

@@ -361,8 +361,10 @@ impl Run<'_> {
 
     async fn write_timeline(&self, backups: &Backups, catalog: &Catalog) -> ! {
         let observe = |pruned| self.service.note_result("prune and check the backups", &pruned);
+        let observe_scrub = |read| self.service.note_result("read the backups", &read);
         tokio::select! {
             never = backups.maintain(catalog, &observe) => never,
+            never = backups.scrub(catalog, &observe_scrub) => never,
             never = self.volumes.run(backups, catalog), if backups.policy.has_volumes => never,
             never = self.save_continuously(backups, catalog), if backups.policy.is_continuous => never,
         }
