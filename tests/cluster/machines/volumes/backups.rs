@@ -19,7 +19,7 @@ use super::postgres::{self, Postgres};
 /// For a backup on a busy machine, after the lock of a killed one has expired.
 const BACKUP_PATIENCE: Duration = Duration::from_secs(180);
 
-fn patiently(what: &str, mut condition: impl FnMut() -> bool) {
+pub(super) fn patiently(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < BACKUP_PATIENCE, "never happened: {what}");
@@ -27,7 +27,7 @@ fn patiently(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-fn command(master: &Machine, args: &str) -> Command {
+pub(super) fn command(master: &Machine, args: &str) -> Command {
     master.orchestrator_command(&Vec::from_iter(args.split(' ')))
 }
 
@@ -38,7 +38,7 @@ fn as_user(cluster: &Machines, args: &str) -> Command {
 }
 
 /// What a command that must fail has printed.
-fn failure(master: &Machine, args: &str) -> String {
+pub(super) fn failure(master: &Machine, args: &str) -> String {
     let output = command(master, args).output().expect("it starts");
     assert_eq!(output.status.code(), Some(1), "{args}: {}", text(&output));
     text(&output)
@@ -73,7 +73,7 @@ pub(super) fn repository_of(folder: &Path, volume: &str) -> PathBuf {
     timeline.path().join("volumes").join(volume)
 }
 
-fn files_in(dir: &Path) -> BTreeSet<PathBuf> {
+pub(super) fn files_in(dir: &Path) -> BTreeSet<PathBuf> {
     let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { [path].into() }).collect()
 }
@@ -85,13 +85,13 @@ fn named_by(snapshot: &Path, volume: &str) -> Option<String> {
     Some(serde_json::from_slice::<Value>(&entry.stdout).ok()?[volume].as_str()?.to_owned())
 }
 
-fn volume_of(cluster: &Machines, claim: &str) -> Value {
+pub(super) fn volume_of(cluster: &Machines, claim: &str) -> Value {
     let bound = |claim: &Value| claim["status"]["phase"] == "Bound";
     let claim = cluster.eventually_json(&format!("pvc {claim}"), "it is bound", bound);
     cluster.json(&format!("pv {}", claim["spec"]["volumeName"].as_str().expect("it is bound")))
 }
 
-fn name_of(object: &Value) -> &str {
+pub(super) fn name_of(object: &Value) -> &str {
     object["metadata"]["name"].as_str().expect("it has a name")
 }
 
@@ -220,10 +220,10 @@ fn restic_checks_and_restores(cluster: &Machines, world: &World, dir: &Path, tra
 }
 
 /// A small disk, which is unmounted when it is dropped.
-struct Disk(tempfile::TempDir);
+pub(super) struct Disk(pub(super) tempfile::TempDir);
 
 impl Disk {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let dir = tempfile::tempdir().expect("made");
         mount(Some("tmpfs"), dir.path(), Some("tmpfs"), MsFlags::empty(), Some("size=512m"))
             .expect("it mounts");

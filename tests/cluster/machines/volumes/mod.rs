@@ -1,6 +1,7 @@
 //! Volumes that are backed up, moved and cloned while PostgreSQL writes to them.
 
 mod backups;
+mod damage;
 mod files;
 mod moving;
 pub(crate) mod postgres;
