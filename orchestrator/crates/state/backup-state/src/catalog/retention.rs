@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Entry, Files, Heartbeat, IMAGES, Origin, snapshots, versions};
+use super::{Entry, Heartbeat, IMAGES, Origin, restorable, snapshots, versions};
 
 const DAY: Duration = Duration::from_hours(24);
 /// From which age on only one entry stays in which span, the oldest first. Each span is a multiple
@@ -197,11 +197,12 @@ impl Retention {
         }
 
         // A part of a set brings no workload back, so it must not displace a whole one.
-        let partial = partial_sets(entries);
+        let whole = restorable(versions(entries));
+        let whole = BTreeSet::from_iter(whole.iter().map(|(entry, _)| entry.sequence));
         for mut series in by_volume.into_values() {
             series.reverse();
             kept.extend(self.kept_of_volume(&series, now));
-            series.retain(|entry| set_of(entry).is_none_or(|set| !partial.contains(set)));
+            series.retain(|entry| whole.contains(&entry.sequence));
             kept.extend(self.kept_of_volume(&series, now));
         }
         kept
@@ -268,27 +269,9 @@ fn is_sound(entry: &Entry) -> bool {
     entry.missing_since.is_none() && !entry.is_being_pruned
 }
 
-fn set_of(entry: &Entry) -> Option<&String> {
-    entry.files()?.set.as_ref()
-}
-
-/// The sets of which a version is damaged, gone, or was never saved.
-fn partial_sets(entries: &[Entry]) -> BTreeSet<&String> {
-    let mut sets = BTreeMap::<_, (u32, BTreeSet<_>)>::new();
-    for (entry, files) in versions(entries) {
-        let Files { set: Some(set), set_size, volume, .. } = files else { continue };
-        let (_, members) = sets.entry(set).or_insert_with(|| (*set_size, BTreeSet::new()));
-        if is_sound(entry) {
-            members.insert(volume);
-        }
-    }
-    sets.retain(|_, (size, members)| members.len() < *size as usize);
-    sets.into_keys().collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::{Content, Snapshot};
+    use super::super::{Content, Files, Snapshot};
     use super::*;
     use Origin::{Automatic, Keys, Other, Request, Schedule, ScheduledSnapshot};
 
