@@ -337,12 +337,14 @@ fn damage_is_named(cluster: &Machines, repository: &Path, version: &str) {
         bytes[20] ^= 1;
         fs::write(pack, bytes).expect("ours");
     }
-    let output = failure(&cluster.masters[0], "volume verify db");
-    assert!(packs.iter().any(|pack| output.contains(&format!("{} is damaged", pack.display()))));
-    assert!(output.contains(&format!("version {version} of ")), "{output}");
     let restore = format!("volume restore db --version {version} --into damaged");
     let output = as_user(cluster, &restore).output().expect("it starts");
     assert!(!output.status.success() && text(&output).contains("is damaged"), "{}", text(&output));
+
+    // This comes last, as the cluster then sends the damaged data again.
+    let output = failure(&cluster.masters[0], "volume verify db");
+    assert!(packs.iter().any(|pack| output.contains(&format!("{} is damaged", pack.display()))));
+    assert!(output.contains(&format!("version {version} of ")), "{output}");
 }
 
 #[test]
