@@ -70,9 +70,11 @@ impl Backups {
         rechecked.map(drop)
     }
 
-    /// Reads the snapshot that a restore would take, and marks it if it is damaged.
+    /// Reads the snapshot that a restore would take, and marks it if it is damaged. Those that are
+    /// gone leave the catalog, so that they are replaced.
     #[tasks::boxed]
     pub async fn recheck_newest_snapshot(&self, catalog: &Catalog) -> anyhow::Result<()> {
+        self.audit_snapshots(catalog).await?;
         match self.own_snapshots(catalog).await?.last() {
             Some(newest) => self.check_snapshot(catalog, newest).await,
             None => Ok(()),
