@@ -3,6 +3,8 @@
 
 use std::path::PathBuf;
 
+use jiff::{SignedDuration, Timestamp};
+use serde_json::Value;
 use tests::cluster::Cluster;
 use tests::process::eventually;
 use tests::tools;
@@ -78,6 +80,17 @@ fn a_bad_upgrade_is_undone_and_helm_goes_on(db: &Database) {
         let images = cluster.kubectl("get pods -o jsonpath={..image}");
         images.contains("mistyped").then_some(())
     });
+
+    // The time of Helm's write keeps its operation, and the instant before undoes it.
+    let changes =
+        "get --raw /orchestrator/v1/history/apis/apps/v1/namespaces/default/statefulsets/db";
+    let changes: Value =
+        serde_json::from_str(&cluster.kubectl(&format!("{changes}?status=false"))).expect("JSON");
+    let written: Timestamp =
+        changes["items"][0]["time"].as_str().expect("a time").parse().expect("a time");
+    let plan = |to: Timestamp| ours(cluster, &format!("rewind --to {to} --dry-run"), 0);
+    assert_has(&plan(written), &["Nothing in default differs"]);
+    assert_has(&plan(written - SignedDuration::from_micros(1)), &["a copy of 1"]);
 
     let done = ours(cluster, "rewind --release db --revision 1 -y --wait", 0);
     assert_has(&done, &["replace pod/db-0", "keep their present files: data-db-0, log-db-0"]);

@@ -21,7 +21,7 @@ use crate::rewind::{items, text};
 
 pub(crate) const DEPLOYED: &str = "deployed";
 const PAYLOAD: &str = "/data/release";
-const HOOK: &str = "helm.sh/hook";
+pub(crate) const HOOK: &str = "helm.sh/hook";
 /// The most that a record of 1 MiB is unpacked to.
 const PAYLOAD_BYTES_MAX: u64 = 64 << 20;
 

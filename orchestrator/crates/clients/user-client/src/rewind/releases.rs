@@ -1,8 +1,10 @@
 //! Finds the times at which Helm had finished a revision.
 //!
 //! The times that `history` prints for a release lie within Helm's operations, when only a part of
-//! the objects may have been written. Such a release goes back to the end of that operation, or to
-//! its beginning if it has failed. The rest of the namespace keeps the time that the user has named.
+//! the objects may have been written. Such a release goes back to the end of that operation or to its
+//! beginning. The rest of the namespace keeps the time that the user has named.
+
+use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
 use jiff::{SignedDuration, Timestamp};
@@ -10,10 +12,14 @@ use object_model::Object;
 use serde_json::Value;
 
 use crate::rewind::past::{Contents, HISTORY, ONLY_METADATA, Versions, list};
-use crate::rewind::records::{DEPLOYED, Record, newest, record_name};
+use crate::rewind::records::{DEPLOYED, HOOK, Record, newest, record_name};
 use crate::rewind::scope::Scope;
+use crate::rewind::step::{Action, Step};
 use crate::rewind::{items, text};
-use crate::{Client, Discovery, Error, JSON, escape, with_query};
+use crate::{Client, Discovery, Error, JSON, escape, pages, with_query};
+
+/// The resolution of the history.
+const MICROSECOND: SignedDuration = SignedDuration::from_micros(1);
 
 /// A time at which a record was created or deleted, or got another status.
 #[derive(Debug)]
@@ -21,6 +27,14 @@ pub(crate) struct Change {
     pub(crate) time: Timestamp,
     /// The new status; `ADDED` or `DELETED`.
     pub(crate) to: String,
+}
+
+/// The finished states around an operation of Helm, as far as the history has them.
+pub(crate) struct Operation {
+    /// The instant before it, if the release existed then.
+    pub(crate) before: Option<Timestamp>,
+    /// Its end, if it has succeeded.
+    pub(crate) end: Option<Timestamp>,
 }
 
 /// A time at which this revision of a release was the newest, and finished.
@@ -90,22 +104,86 @@ pub(crate) async fn settle(
     }
 
     for (release, path, revision) in unfinished(contents) {
-        let Some(time) = finished_near(&changes(client, &path).await?, contents.at, revision)
-        else {
-            continue;
-        };
-        let mut settled = Contents::read(client, discovery, &contents.namespace, time).await?;
-        settled.read_outside(client, discovery).await?;
-
+        let Operation { before, end } =
+            operation(&changes(client, &path).await?, contents.at, revision);
         let scope = Scope::Release(release.clone());
-        let is_of_release = |versions: &Versions| {
-            versions.both().any(|object| scope.matches(&settled.namespace, object))
-        };
-        contents.objects.retain(|versions| !is_of_release(versions));
-        contents.objects.extend(settled.objects.into_iter().filter(is_of_release));
+        let read =
+            async |time| read_release(client, discovery, &scope, &contents.namespace, time).await;
+
+        // The change at the named time is kept, and those after it are undone. So the operation stays
+        // only if the user has named one of its writes, or if it has written nothing later.
+        let mut settled = None;
+        if let Some(end) = end {
+            let objects = read(end).await?;
+            if before.is_none()
+                || is_applied(contents, &objects)
+                || is_time_of_write(client, &path, contents.at).await?
+            {
+                settled = Some((end, objects));
+            }
+        }
+        if settled.is_none()
+            && let Some(before) = before
+        {
+            settled = Some((before, read(before).await?));
+        }
+
+        let Some((time, objects)) = settled else { continue };
+        let namespace = &contents.namespace;
+        contents.objects.retain(|versions| !is_of_release(&scope, namespace, versions));
+        contents.objects.extend(objects);
         contents.settled.push((release, time));
     }
     Ok(())
+}
+
+async fn read_release(
+    client: &Client,
+    discovery: &Discovery,
+    scope: &Scope,
+    namespace: &str,
+    at: Timestamp,
+) -> Result<Vec<Versions>> {
+    let mut contents = Contents::read(client, discovery, namespace, at).await?;
+    contents.read_outside(client, discovery).await?;
+    contents.objects.retain(|versions| is_of_release(scope, namespace, versions));
+    Ok(contents.objects)
+}
+
+/// The Job of a hook does not name its release. The Namespace is read once, for all releases.
+fn is_of_release(scope: &Scope, namespace: &str, versions: &Versions) -> bool {
+    let is_hook = |object: &Object| versions.kind() == "Job" && object.annotation(HOOK).is_some();
+    versions.kind() != "Namespace"
+        && versions.both().any(|object| scope.matches(namespace, object) || is_hook(object))
+}
+
+/// Whether the store's revision has changed at this very microsecond. `record` is a path that the
+/// user may list the siblings of.
+async fn is_time_of_write(client: &Client, record: &str, at: Timestamp) -> Result<bool> {
+    let (collection, _) = record.rsplit_once('/').unwrap_or_default();
+    let revision = async |time| {
+        let path = with_query(&pages::path_at(collection, Some(time)), &[("limit", "1")]);
+        client
+            .get(&path, ONLY_METADATA)
+            .await
+            .map(|list| list["metadata"]["resourceVersion"].clone())
+    };
+    Ok(revision(at).await? != revision(at.checked_sub(MICROSECOND)?).await?)
+}
+
+/// Whether a release's objects at the `end` of an operation were all there at the earlier time.
+pub(crate) fn is_applied(contents: &Contents, end: &[Versions]) -> bool {
+    let earlier: BTreeMap<String, &Object> =
+        contents.objects.iter().filter_map(|it| Some((it.path(), it.past.as_ref()?))).collect();
+    end.iter().all(|versions| {
+        let is_trace =
+            |object: &Object| Record::of(object).is_some() || object.annotation(HOOK).is_some();
+        match (earlier.get(&versions.path()), &versions.past) {
+            _ if versions.is_claim() || versions.both().any(is_trace) => true,
+            (Some(one), Some(other)) => Step::new(versions, Action::Update).is_same(one, other),
+            (one, other) => one.is_none() && other.is_none(),
+        }
+    })
 }
 
 /// The name, the path of the newest record and the revision of each such release within the scope.
@@ -127,16 +205,14 @@ fn unfinished(contents: &Contents) -> Vec<(String, String, u32)> {
         .collect()
 }
 
-/// The end of the operation that ran at `at` if it has succeeded, and else the instant before it.
-/// `None` if the history lacks it, or if the release did not exist before.
-pub(crate) fn finished_near(changes: &[Change], at: Timestamp, revision: u32) -> Option<Timestamp> {
-    let (before, after) = changes.split_at(changes.partition_point(|change| change.time <= at));
-    if let Some(end) = after.first().filter(|end| end.to == DEPLOYED) {
-        return Some(end.time);
+/// The operation that ran at `at`, by the changes of the record of this revision.
+pub(crate) fn operation(changes: &[Change], at: Timestamp, revision: u32) -> Operation {
+    let (earlier, later) = changes.split_at(changes.partition_point(|change| change.time <= at));
+    let start = earlier.last().filter(|start| revision > 1 || start.to != "ADDED");
+    Operation {
+        before: start.and_then(|start| start.time.checked_sub(MICROSECOND).ok()),
+        end: later.first().filter(|end| end.to == DEPLOYED).map(|end| end.time),
     }
-
-    let start = before.last().filter(|start| revision > 1 || start.to != "ADDED")?;
-    start.time.checked_sub(SignedDuration::from_micros(1)).ok()
 }
 
 /// The changes of a record that the history has, oldest first.

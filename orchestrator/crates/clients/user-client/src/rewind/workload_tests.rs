@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::rewind::claims::{BACKUP_ENABLED, LAST_BACKUP, REQUEST_STATUS, choose_sources};
 use crate::rewind::past::{Contents, Data, Versions};
-use crate::rewind::releases::{Change, finished_near};
+use crate::rewind::releases::{Change, Operation, is_applied, operation};
 use crate::rewind::replace::HOLD;
 use crate::rewind::scope::Part;
 use crate::rewind::tests::{owned_by, shop, summary, versions};
@@ -247,19 +247,34 @@ fn the_job_of_a_later_hook_is_deleted_and_an_earlier_one_does_not_run_again() {
 }
 
 #[test]
-fn a_time_within_an_operation_moves_to_its_success_or_before_its_failure() {
+fn an_operation_has_a_finished_state_before_it_and_after_its_success() {
     let second = |second: i64| Timestamp::from_second(second).expect("a time");
-    let near = |statuses: &[&str], revision| {
+    let around = |statuses: &[&str], revision| {
         let change = |(to, time): (&&str, i64)| Change { time: second(time), to: (*to).to_owned() };
         let changes: Vec<Change> = statuses.iter().zip([10, 20]).map(change).collect();
-        finished_near(&changes, second(15), revision).map(Timestamp::as_microsecond)
+        let Operation { before, end } = operation(&changes, second(15), revision);
+        [before, end].map(|time| time.map(Timestamp::as_microsecond))
     };
-    assert_eq!(near(&["ADDED", "deployed"], 1), Some(20_000_000));
-    assert_eq!(near(&["ADDED", "failed"], 2), Some(9_999_999));
-    assert_eq!(near(&["ADDED"], 2), Some(9_999_999));
-    assert_eq!(near(&["uninstalling", "uninstalled"], 1), Some(9_999_999));
-    assert_eq!(near(&["ADDED", "failed"], 1), None);
-    assert_eq!(near(&[], 2), None);
+    assert_eq!(around(&["ADDED", "deployed"], 2), [Some(9_999_999), Some(20_000_000)]);
+    assert_eq!(around(&["ADDED", "failed"], 2), [Some(9_999_999), None]);
+    assert_eq!(around(&["uninstalling", "uninstalled"], 1), [Some(9_999_999), None]);
+    assert_eq!(around(&["ADDED", "failed"], 1), [None, None]);
+    assert_eq!(around(&[], 2), [None, None]);
+}
+
+#[test]
+fn an_operation_is_applied_once_only_statuses_and_records_change() {
+    let web = |past: Value| versions("apps/Deployment", "web", past, json!({}));
+    let mut contents = release(&["pending-upgrade a"], &["deployed a"]);
+    contents.objects.push(web(json!({"spec": 1})));
+
+    for (end, expected) in
+        [(json!({"spec": 1, "status": 1}), true), (json!({"spec": 2}), false), (Value::Null, false)]
+    {
+        let mut objects = release(&["deployed a"], &["deployed a"]).objects;
+        objects.push(web(end));
+        assert_eq!(is_applied(&contents, &objects), expected);
+    }
 }
 
 #[test]
