@@ -182,7 +182,10 @@ impl<'a> Claims<'a> {
         let is_lost = self.is_lost(claim);
         let is_wanted = match &claim.data {
             _ if !is_lost => is_asked || self.awaits_backup(claim),
-            Some(Data::Trash(_)) => uses_backups && time.is_some() && self.contents.can_restore,
+            // A volume shows its backup only a moment later, so the user may know of one more.
+            Some(Data::Trash(_)) => {
+                (is_asked || (uses_backups && time.is_some())) && self.check_backups(past).is_ok()
+            }
             Some(_) => false,
             None => true,
         };
@@ -193,7 +196,9 @@ impl<'a> Claims<'a> {
         if past.text(VOLUME_NAME).is_none() || past.annotation(BACKUP_ENABLED) == Some("false") {
             return match (&claim.live, &claim.data) {
                 (None, None) => Some(Data::Empty),
-                (Some(_), _) if is_asked => Some(Data::Lacking(Left("it has no backups", Inspect))),
+                (Some(_), None) if is_asked => {
+                    Some(Data::Lacking(Left("it has no backups", Inspect)))
+                }
                 _ => None,
             };
         }
