@@ -107,8 +107,8 @@ pub(crate) async fn settle(
         let Operation { before, end } =
             operation(&changes(client, &path).await?, contents.at, revision);
         let scope = Scope::Release(release.clone());
-        let read =
-            async |time| read_release(client, discovery, &scope, &contents.namespace, time).await;
+        let namespace = &contents.namespace;
+        let read = |time| read_release(client, discovery, &scope, namespace, time);
 
         // The change at the named time is kept, and those after it are undone. So the operation stays
         // only if the user has named one of its writes, or if it has written nothing later.
@@ -129,7 +129,6 @@ pub(crate) async fn settle(
         }
 
         let Some((time, objects)) = settled else { continue };
-        let namespace = &contents.namespace;
         contents.objects.retain(|versions| !is_of_release(&scope, namespace, versions));
         contents.objects.extend(objects);
         contents.settled.push((release, time));
@@ -161,14 +160,13 @@ fn is_of_release(scope: &Scope, namespace: &str, versions: &Versions) -> bool {
 /// user may list the siblings of.
 async fn is_time_of_write(client: &Client, record: &str, at: Timestamp) -> Result<bool> {
     let (collection, _) = record.rsplit_once('/').unwrap_or_default();
-    let revision = async |time| {
+    let mut revisions = Vec::new();
+    for time in [at.checked_sub(MICROSECOND)?, at] {
         let path = with_query(&pages::path_at(collection, Some(time)), &[("limit", "1")]);
-        client
-            .get(&path, ONLY_METADATA)
-            .await
-            .map(|list| list["metadata"]["resourceVersion"].clone())
-    };
-    Ok(revision(at).await? != revision(at.checked_sub(MICROSECOND)?).await?)
+        let list = client.get(&path, ONLY_METADATA).await?;
+        revisions.push(list["metadata"]["resourceVersion"].clone());
+    }
+    Ok(revisions[0] != revisions[1])
 }
 
 /// Whether a release's objects at the `end` of an operation were all there at the earlier time.
