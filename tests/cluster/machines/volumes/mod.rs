@@ -4,6 +4,7 @@ mod backups;
 mod damage;
 mod files;
 mod moving;
+mod patience;
 pub(crate) mod postgres;
 mod sets;
 mod snapshots;

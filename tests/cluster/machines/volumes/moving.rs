@@ -124,11 +124,11 @@ fn directories(machine: &Machine) -> Vec<PathBuf> {
 }
 
 #[track_caller]
-fn assert_has(output: &str, part: &str) {
+pub(super) fn assert_has(output: &str, part: &str) {
     assert!(output.contains(part), "no {part:?} in:\n{output}");
 }
 
-fn patiently(what: &dyn Fn() -> String, mut is_done: impl FnMut() -> bool) {
+pub(super) fn patiently(what: &dyn Fn() -> String, mut is_done: impl FnMut() -> bool) {
     let start = Instant::now();
     while !is_done() {
         assert!(start.elapsed() < PATIENCE, "never happened: {}", what());
@@ -136,13 +136,13 @@ fn patiently(what: &dyn Fn() -> String, mut is_done: impl FnMut() -> bool) {
     }
 }
 
-fn wait_for_line(command: &Process, part: &str) {
+pub(super) fn wait_for_line(command: &Process, part: &str) {
     patiently(&|| format!("{part:?} in {}", command.output()), || command.output().contains(part));
 }
 
 /// The output of a command that ends as expected.
 #[track_caller]
-fn finish(mut command: Process, is_success: bool) -> String {
+pub(super) fn finish(mut command: Process, is_success: bool) -> String {
     let start = Instant::now();
     let status = loop {
         if let Some(status) = command.ended() {
