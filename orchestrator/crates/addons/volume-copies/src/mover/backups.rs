@@ -242,11 +242,14 @@ impl Mover {
                 advice::for_client!("rewind pvc/NAME -n {} --to TIME", namespace)
             );
         } else if request.action != Action::Restore {
-            text += &format!(
-                "; to start it empty, delete it and its pod, and then run `{}` for any other claim \
-                 of that pod",
-                advice::for_client!("volume recover CLAIM -n {}", namespace)
-            );
+            text += "; to start it empty, delete it and its pod";
+            // On a node that is there, the pod's other claims do not fail with this one.
+            if !self.nodes.get(&Key::cluster(volume.node())).is_some_and(|it| is_ready(&it)) {
+                text += &format!(
+                    ", and then run `{}` on a master for any other claim of that pod",
+                    advice::for_client!("node remove {}", volume.node())
+                );
+            }
         }
         Err(text)
     }
