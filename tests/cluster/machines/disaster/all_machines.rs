@@ -107,7 +107,7 @@ fn reach(dir: &Path) -> [String; 3] {
 }
 
 /// Waits until `status` on a master finds no problem, and changes and keys are in the backup.
-fn await_well(master: &Machine) {
+pub(super) fn await_well(master: &Machine) {
     eventually(&format!("all is well on {}", master.name()), || {
         let status = master.orchestrator(&["status"]);
         let lines = text(&status);

@@ -1,6 +1,8 @@
 //! The way back from a bad write and from the loss of all machines: the suite `disaster`.
 
 mod all_machines;
+mod buckets;
+mod locked_bucket;
 mod moments;
 mod past;
 mod settings;
