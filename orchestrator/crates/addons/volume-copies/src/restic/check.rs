@@ -61,7 +61,7 @@ impl Repository {
         // Read the versions before the index, so that one which is saved meanwhile does not seem to
         // lack its blobs.
         let (files, damaged) = self.snapshot_files().await?;
-        let mut index = self.load_index().await?;
+        let mut index = self.load_index_for_reading().await?;
         let mut report = Report { damaged, ..Report::default() };
         report.damaged.extend(index.damaged.iter().cloned());
         report.damaged.extend(index.lost.iter().map(|(_, damaged)| damaged.clone()));

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
 use crate::restic::Repository;
@@ -14,6 +15,7 @@ use crate::restic::pack::{Blob, BlobType, Pack};
 
 /// Keeps an index file below restic's 8 MiB.
 pub(crate) const BLOBS_PER_FILE: usize = 30_000;
+const HEADERS_AT_ONCE: usize = 8;
 
 #[derive(Serialize, Deserialize)]
 struct IndexFile {
@@ -128,6 +130,30 @@ impl Repository {
             index.lost.push((pack, self.files.damaged(&FileType::Pack.path(id), cause)));
         }
         index.unindexed = sizes;
+        index.locate_blobs();
+        Ok(index)
+    }
+
+    /// As [`Self::load_index`], with the unindexed packs too. A prune replaces index files, so a
+    /// copy that was made meanwhile may have neither the old nor the new one.
+    pub(crate) async fn load_index_for_reading(&self) -> anyhow::Result<Index> {
+        let mut index = self.load_index().await?;
+        let headers = stream::iter(std::mem::take(&mut index.unindexed))
+            .map(|(id, size)| self.read_header(id, size))
+            .buffered(HEADERS_AT_ONCE);
+
+        let mut packs = Vec::new();
+        for header in headers.collect::<Vec<_>>().await {
+            match header {
+                Ok(pack) => packs.extend(pack),
+                Err(error) if bucket::is_passing(&error) => return Err(error),
+                // A prune has deleted it.
+                Err(_) => {}
+            }
+        }
+
+        // A blob is read from the last pack that has it, and a prune deletes the unindexed first.
+        index.packs.splice(..0, packs);
         index.locate_blobs();
         Ok(index)
     }

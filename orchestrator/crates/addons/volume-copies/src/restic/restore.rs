@@ -55,7 +55,7 @@ impl Repository {
 
     async fn open_version(&self, prefix: &str) -> anyhow::Result<Restore> {
         let (id, file) = self.find_snapshot(prefix).await?;
-        let index = self.load_index().await?;
+        let index = self.load_index_for_reading().await?;
         let listing = Arc::new(self.load_listing(&index, file.tree, file.time).await?);
         for handle in listing.chunks().map(|(_, digest)| (BlobType::Data, Id(digest.0))) {
             if !index.has(handle) {
@@ -138,7 +138,7 @@ impl Restore {
         let mut loaded = self.repository.load_chunks(&self.index, &ids).await;
         for _ in 1..ATTEMPTS {
             if may_be_pruned(&loaded) {
-                self.index = self.repository.load_index().await?;
+                self.index = self.repository.load_index_for_reading().await?;
                 loaded = self.repository.load_chunks(&self.index, &ids).await;
             }
         }

@@ -83,10 +83,12 @@ impl Repository {
         suspects: &mut BTreeSet<String>,
     ) -> anyhow::Result<Losses> {
         let mut index = self.load_index().await?;
-        if !self.files.is_read_only
-            && !self.losses(&index, versions, &mut HashSet::new()).await?.is_empty()
-        {
-            index = self.reindex(index).await?;
+        if !self.losses(&index, versions, &mut HashSet::new()).await?.is_empty() {
+            index = if self.files.is_read_only {
+                self.load_index_for_reading().await?
+            } else {
+                self.reindex(index).await?
+            };
         }
 
         let is_suspect = |pack: &Pack| {

@@ -212,6 +212,8 @@ async fn assert_sound(repository: &Repository, versions: &[(&Version, &Memory)])
     assert_eq!(repository.check().await?.damaged, []);
     for (version, files) in versions {
         assert!(load(repository, &version.id).await? == **files, "{version:?} differs");
+        let survey = repository.survey(std::slice::from_ref(&version.id), &[]).await?;
+        assert!(survey.losses.is_empty(), "the index lacks a part of {version:?}");
     }
     Ok(())
 }
@@ -360,10 +362,14 @@ async fn each_damaged_file_is_named_and_no_version_is_restored_wrongly() -> Resu
         };
         let report = repository.check().await?;
         assert_eq!(Vec::from_iter(report.damaged.iter().map(|damaged| &damaged.file)), [&name]);
-        assert!(report.versions.iter().all(|(_, fault)| fault.is_some()), "{name}");
-        let error = load(&repository, &version.id).await.expect_err("it is damaged");
-        assert!(format!("{error:#}").contains(&name), "{error:#}");
-        assert_eq!(copy_error(error).kind, ErrorKind::Invalid);
+        if path.starts_with(dir.path().join("index")) {
+            assert!(load(&repository, &version.id).await? == files, "the packs have headers");
+        } else {
+            assert!(report.versions.iter().all(|(_, fault)| fault.is_some()), "{name}");
+            let error = load(&repository, &version.id).await.expect_err("it is damaged");
+            assert!(format!("{error:#}").contains(&name), "{error:#}");
+            assert_eq!(copy_error(error).kind, ErrorKind::Invalid);
+        }
         let packs = files_in(&dir.path().join("data"));
         let _ = repository.prune(&[]).await;
         assert_eq!(files_in(&dir.path().join("data")), packs, "a prune keeps what may be repaired");
@@ -430,6 +436,12 @@ async fn a_pack_that_is_put_back_counts_again_and_a_lost_index_is_rebuilt() -> R
     fs::remove_dir_all(dir.path().join("index"))?;
     let ids = [version.id.clone()];
     assert_eq!(repository.survey(&ids, &[]).await?.losses.len(), 1);
+
+    // A copy that has missed the index is of use before that.
+    let copy = repository.clone().read_only();
+    assert!(copy.check().await?.damaged.is_empty() && load(&copy, &ids[0]).await? == everything());
+    assert!(copy.mend(&ids, &mut BTreeSet::new()).await?.is_empty());
+
     assert!(repository.mend(&ids, &mut BTreeSet::new()).await?.is_empty());
     assert_sound(&repository, &[(&version, &everything())]).await
 }
