@@ -1,6 +1,8 @@
 """One installation of the chart, its operator, and its answers."""
 
+import base64
 import contextlib
+import gzip
 import http.client
 import json
 import secrets
@@ -132,8 +134,17 @@ class Application:
         finally:
             connection.close()
 
-    def answers(self) -> dict[str, str]:
+    def release(self) -> str:
+        """The status and the values of Helm's newest record. A rewind gives it another number."""
         records = self.api.get(f"{self.core}/secrets?labelSelector=owner%3Dhelm")["items"]
+        if not records:
+            return "none"
+        newest = max(records, key=lambda record: int(record["metadata"]["labels"]["version"]))
+        packed = base64.b64decode(base64.b64decode(newest["data"]["release"]))
+        release = json.loads(gzip.decompress(packed))
+        return f"{release['info']['status']} with {release.get('config')}"
+
+    def answers(self) -> dict[str, str]:
         password = self.find(f"{self.core}/secrets/db-password")
         owners = password["metadata"].get("ownerReferences", []) if password else []
         return {
@@ -141,7 +152,7 @@ class Application:
             "helper": self.page("/helper"),
             "operator": str([database.get("size") for database in self.visible_databases()]),
             "owners of the password": str([owner["name"] for owner in owners]),
-            "release": str([record["metadata"]["labels"]["status"] for record in records]),
+            "release": self.release(),
         }
 
     def has_one_running_pod(self) -> bool:
