@@ -176,6 +176,41 @@ fn long_a_backup_is_killed_at_every_request() {
     }
 }
 
+/// The mounts that this thread makes are its own, and end with it.
+fn enter_private_mounts() {
+    unshare(CloneFlags::CLONE_NEWNS).expect("as root");
+    let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
+    mount(None::<&str>, "/", None::<&str>, private, None::<&str>).expect("as root");
+}
+
+/// Goal: a store that starts beside a backup disk without a free byte claims it, and prunes it.
+#[test]
+#[ignore = "suite store-backup"]
+fn long_a_full_disk_is_pruned() {
+    if !tests::root("long_a_full_disk_is_pruned") {
+        return;
+    }
+    let site = Site::new();
+    let on_small_disk = || {
+        enter_private_mounts();
+        std::fs::create_dir(site.folder()).expect("the folder is ours");
+        mount(Some("tmpfs"), &site.folder(), Some("tmpfs"), MsFlags::empty(), Some("size=1m"))
+            .expect("as root");
+
+        let mut server = site.start("data", "--backup-snapshot-interval=1ms");
+        let client = Client::of(&server);
+        client.wait_for_metric("saved_revision", 1.0);
+        client.save("k", "old");
+        client.wait_for_metric("snapshots_total", 2.0);
+        server.process.stop();
+        std::fs::write(site.folder().join("filler"), vec![0; 1 << 20]).expect_err("it is full");
+
+        Client::of(&site.start("data", "--backup-retention=100ms")).save("k", "new");
+        assert_eq!(value(&site, ""), "new");
+    };
+    std::thread::scope(|scope| drop(scope.spawn(on_small_disk)));
+}
+
 /// Goal: a folder on the store's own disk leaves the store its room, and goes on once there is more.
 #[test]
 #[ignore = "suite store-backup"]
@@ -184,11 +219,8 @@ fn long_a_folder_does_not_fill_the_disk() {
         return;
     }
     let site = Site::new();
-    // The mount is this thread's own, and ends with it.
     let on_small_disk = || {
-        unshare(CloneFlags::CLONE_NEWNS).expect("as root");
-        let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-        mount(None::<&str>, "/", None::<&str>, private, None::<&str>).expect("as root");
+        enter_private_mounts();
         let resize = |size: &str, flags| {
             mount(Some("tmpfs"), site.dir.path(), Some("tmpfs"), flags, Some(size))
                 .expect("as root");
