@@ -314,7 +314,7 @@ fn a_claim_is_restored_and_a_lost_machine_is_recovered_from() {
     let is_lost = || site.succeed("volume ls").contains("NodeNotReady");
     patiently(&|| "the node is not ready".to_owned(), is_lost);
     let why = site.succeed(&format!("why {}", stuck["name"].as_str().expect("has one")));
-    assert_has(&why, "orchestrator volume recover db -n default");
+    assert_has(&why, "orchestrator node remove node-1");
     site.fail("volume move db", "node node-1 is not ready");
     site.fail("volume recover db", "what was written since");
     assert_eq!(site.place("db").1, old_copy);

@@ -33,7 +33,7 @@ pub fn summarize(pod: &Object, facts: &Facts, now: Timestamp) -> Summary {
         Stage::Deleting if is_overdue => {
             let finalizers = pod.finalizers().map(|name| format!(", waiting for finalizer {name}"));
             let finalizers = String::from_iter(finalizers);
-            let remedy = remedy_if_stranded(pod).filter(|_| finalizers.is_empty());
+            let remedy = remedy_if_stranded(pod, None).filter(|_| finalizers.is_empty());
             let remedy = remedy.map(|remedy| format!(". {remedy}")).unwrap_or_default();
             return Summary::Failing(format!("stuck in Terminating{finalizers}{remedy}"));
         }
@@ -68,7 +68,7 @@ fn line(pod: &Object, facts: &Facts, cause: Option<&Cause<'_>>) -> String {
         Cause::Unschedulable(condition) => {
             let is_confined =
                 reasons(pod).iter().any(|it| it.kind == ReasonKind::VolumeNodeAffinity);
-            let remedy = remedy_if_stranded(pod).filter(|_| is_confined);
+            let remedy = remedy_if_stranded(pod, None).filter(|_| is_confined);
             Some(reason(condition) + &remedy.map(|remedy| format!(" {remedy}")).unwrap_or_default())
         }
         Cause::Refused(_) | Cause::Stopped(_) => Some(reason(&pod.as_value()["status"])),
@@ -164,7 +164,7 @@ mod tests {
         let now = Timestamp::from_second(3600).expect("a time");
         let names_recovery = |pod: &Object| {
             let summary = summarize(pod, &Facts::default(), now);
-            matches!(summary, Summary::Failing(why) if why.ends_with("volume recover data -n shop"))
+            matches!(summary, Summary::Failing(why) if why.contains("node remove NODE"))
         };
         assert!(names_recovery(&pod));
         pod.set("/metadata/deletionTimestamp", "1970-01-01T00:00:00Z");

@@ -35,17 +35,19 @@ pub(crate) fn remedy_if_lost(pod: &Object, message: &str) -> Option<String> {
         "The volume of the claim {claim} is gone from the node. Put its directory back, or its \
          last backup by `{}`, or give its data up and make claim and pod anew, as a StatefulSet \
          does after: {}",
-        advice::command!("volume restore {} -n {}", claim, namespace(pod)),
+        advice::command!("rewind pvc/{} -n {} --to 0s", claim, namespace(pod)),
         advice::command!("delete pvc/{} pod/{} -n {}", claim, pod.name(), namespace(pod))
     ))
 }
 
-/// The remedy for a pod with a claim, if the machine that has its volume is gone.
-pub(crate) fn remedy_if_stranded(pod: &Object) -> Option<String> {
-    let claim = first_claim(pod)?;
+/// The remedy for a pod with a claim, if the machine that has its volume is gone. That is `node`,
+/// or else the pod's own.
+pub(crate) fn remedy_if_stranded(pod: &Object, node: Option<&str>) -> Option<String> {
+    first_claim(pod)?;
+    let node = node.or_else(|| pod.text("/spec/nodeName")).unwrap_or("NODE");
     Some(format!(
-        "If the machine with its volume is gone for good, start from the last backup: {}",
-        advice::command!("volume recover {} -n {}", claim, namespace(pod))
+        "If the machine with its volume is gone for good, start from the last backup, on a master: {}",
+        advice::on_master!("node remove {}", node)
     ))
 }
 

@@ -9,7 +9,7 @@ use pod_health::summary::{Summary, summarize};
 use pod_health::why::Survey;
 
 use crate::rewind::past::{Contents, list};
-use crate::why::{Level, survey_namespace};
+use crate::why::{Kinds, Level, survey};
 use crate::{Client, Error, JSON, escape};
 
 /// The kinds and names of the objects that had a fault, and of their controllers.
@@ -22,7 +22,7 @@ impl Baseline {
         // The faults of an operation of Helm that the rewind has avoided are no excuse.
         let at = contents.settled.last().map_or(contents.at, |(_, time)| *time);
         let client = client.with_backups_at(at, contents.from.as_deref());
-        let survey = survey_namespace(&client, &contents.namespace, Some(at)).await?;
+        let survey = survey(&client, &contents.namespace, Some(at), Kinds::All).await?;
 
         // A survey of the past leaves out the pods.
         let path = format!("/api/v1/namespaces/{}/pods", escape(&contents.namespace));
@@ -43,7 +43,7 @@ impl Baseline {
     /// Whether the namespace has faults now, and had each of them then.
     #[tasks::boxed]
     pub async fn excuses_all(&self, client: &Client, namespace: &str) -> Result<bool, Error> {
-        let survey = survey_namespace(client, namespace, None).await?;
+        let survey = survey(client, namespace, None, Kinds::All).await?;
         let mut faulty = faulty(&survey).peekable();
         Ok(!survey.is_incomplete && faulty.peek().is_some() && faulty.all(|it| self.excuses(it)))
     }

@@ -20,6 +20,7 @@ use pod_health::why::related::Subject;
 use pod_health::why::{Explanation, Question, Report};
 
 use self::change::Trail;
+pub(crate) use self::namespace::{Kinds, survey};
 pub use self::namespace::{explain_namespace, survey_namespace};
 use self::reader::Reader;
 use crate::rewind::{BUILT_IN_GROUPS, Scope};

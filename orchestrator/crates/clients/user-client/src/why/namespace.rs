@@ -74,12 +74,31 @@ fn is_selected(scope: &Scope, object: &Object) -> bool {
     }
 }
 
-/// The findings of [`explain_namespace`] as a list, for the present or a time in the past.
+/// The findings of [`explain_namespace`] as a list, for the present or a time in the past. It is
+/// asked for often, so it leaves out the kinds without rules, which cost a request each.
 #[tasks::boxed]
 pub async fn survey_namespace(
     client: &Client,
     name: &str,
     at: Option<Timestamp>,
+) -> Result<Survey, Error> {
+    survey(client, name, at, Kinds::WithRules).await
+}
+
+/// Which objects a survey examines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kinds {
+    WithRules,
+    /// Also those that only have conditions.
+    All,
+}
+
+#[tasks::boxed]
+pub(crate) async fn survey(
+    client: &Client,
+    name: &str,
+    at: Option<Timestamp>,
+    kinds: Kinds,
 ) -> Result<Survey, Error> {
     check_name(name)?;
     let mut walk = Walk::new(client, question(Some(name), &Scope::Namespace)).await;
@@ -96,6 +115,9 @@ pub async fn survey_namespace(
     let pods = walk.reader.list("pods", name).await;
     walk.reader.is_incomplete |= pods.is_none();
     let mut roots = read_roots(&mut walk.reader, name, &pods.unwrap_or_default()).await?;
+    if kinds == Kinds::All {
+        roots.extend(reported::roots(&mut walk.reader, Some(name)).await);
+    }
 
     // Breadth first, with pods last: they cost the most, so a limit should leave out only them.
     roots.sort_by_key(|root| root.kind() == "Pod");

@@ -31,20 +31,22 @@ pub(super) fn finding(
         Cause::Unschedulable(_) => return None,
         Cause::NodeDeleted => {
             let remedy = "Join that node, or create the pod anew without spec.nodeName.";
-            Finding::new("Its node does not exist.", remedy).with(remedy_if_stranded(pod))
+            let mut finding = Finding::new("Its node does not exist.", remedy);
+            finding.remedies.extend(remedy_if_stranded(pod, None));
+            finding
         }
         Cause::NodeNotReady(ready) => {
             Finding::new("Its node is not ready.", format!("Repair it; {look}."))
                 .with(ready["message"].as_str())
         }
         Cause::NodeSilent(ready) => {
-            let remedy = format!(
-                "Check that the machine is on and reaches a master. If it is gone for good: {}",
-                advice::command!("delete node {}", node)
-            );
-            Finding::new("Its node has stopped reporting.", remedy)
+            let check = "Check that the machine is on and reaches a master.";
+            let give_up = remedy_if_stranded(pod, None).unwrap_or_else(|| {
+                format!("If it is gone for good: {}", advice::command!("delete node {}", node))
+            });
+            Finding::new("Its node has stopped reporting.", check)
+                .or(give_up)
                 .with(ready["message"].as_str())
-                .with(remedy_if_stranded(pod))
         }
         Cause::Refused(reason) => {
             let remedy = "Change what the message names, and create the pod anew.";

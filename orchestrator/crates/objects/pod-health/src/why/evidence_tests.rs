@@ -163,8 +163,9 @@ fn a_backup_is_offered_only_if_the_node_of_the_volume_is_not_ready() {
     {
         let status = format!("status: {{conditions: [{{type: Ready, status: '{ready}'}}]}}");
         let nodes: Vec<Object> = vec![object("Node", name, &status)];
-        let volumes = vec![object("PersistentVolume", "v", &affinity)];
+        let mut volumes = vec![object("PersistentVolume", "v", &affinity)];
+        volumes[0].set_annotation(object_model::storage::LOCAL_PATH_NODE, "a");
         let text = explain(&waiting, &Facts { nodes, volumes, ..Facts::default() }, NOW).text;
-        assert_eq!(text.contains("backup"), is_offered, "{text}");
+        assert_eq!(text.contains("node remove a"), is_offered, "{text}");
     }
 }

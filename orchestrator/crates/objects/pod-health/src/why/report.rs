@@ -202,7 +202,7 @@ impl Report {
                 )
             }
             _ if self.passed.is_empty() => {
-                format!("Found nothing wrong. Checked:\n  the status and events of {objects}\n")
+                format!("Found nothing wrong. Checked:\n  the status of {objects}\n")
             }
             _ => format!("Found nothing wrong. Checked:\n{}", table(self.passed.iter())),
         };

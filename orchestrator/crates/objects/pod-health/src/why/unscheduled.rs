@@ -2,6 +2,7 @@
 
 use object_model::Object;
 use object_model::selector::LabelSelector;
+use object_model::storage::LOCAL_PATH_NODE;
 use serde_json::Value;
 
 use super::host_ports::stop_old_pods_first;
@@ -228,8 +229,11 @@ fn volume_affinity(pod: &Object, facts: &Facts) -> (Vec<String>, String) {
         && let Some(volume) = facts.volumes.iter().find(is_stranded)
     {
         let detail = format!("No node that can use its volume {} is ready.", volume.name());
-        let otherwise = remedy_if_stranded(pod).unwrap_or_default();
-        return (vec![detail], format!("Bring that node back. {otherwise}"));
+        // Only the volumes of the default class name their node, and have backups.
+        let node = volume.annotation(LOCAL_PATH_NODE);
+        let mut sentences = vec!["Bring that node back.".to_owned()];
+        sentences.extend(node.and_then(|node| remedy_if_stranded(pod, Some(node))));
+        return (vec![detail], sentences.join(" "));
     }
 
     let remedy = "Make room for the pod on the node or in the zone that has its volume";
