@@ -64,7 +64,7 @@ const KNOWN: [(&str, &str); 9] = [
     ),
     (
         "no such file or directory|enoent",
-        "command, mountPath or subPath is wrong, or a mount hides the image's files in its folder.",
+        "the image lacks that file, a mount hides it, or mountPath or subPath is wrong.",
     ),
     (
         "x509:|certificate verify failed",
