@@ -19,9 +19,7 @@ pub(super) fn without_frames(lines: &[Line]) -> Vec<Line> {
     let mut kept = Vec::new();
     for (index, (time, line)) in lines.iter().enumerate() {
         // Go and Rust give a function one line, and its file the next.
-        let is_function = lines.get(index + 1).is_some_and(|(_, next)| {
-            is_frame(next) && next.trim_start().trim_start_matches("at ").starts_with(['/', '.'])
-        });
+        let is_function = lines.get(index + 1).is_some_and(|(_, next)| is_source_line(next));
         if !line.trim().is_empty() && !is_frame(line) && (!is_function || is_error(line)) {
             kept.push((*time, line.clone()));
         }
@@ -29,11 +27,19 @@ pub(super) fn without_frames(lines: &[Line]) -> Vec<Line> {
     kept
 }
 
-/// An indented line that begins with `at`, or with a place in a source file.
+/// A frame as Java, JavaScript, .NET, Python, Ruby, Go or Rust prints it.
 fn is_frame(line: &str) -> bool {
     let text = line.trim_start();
-    let starts = ["at ", "from ", "File \"", "/", "... "];
-    is_indented(line) && starts.iter().any(|start| text.starts_with(start))
+    let has_start = ["at ", "File \"", "... "].iter().any(|start| text.starts_with(start));
+    (is_indented(line) && has_start) || is_source_line(line)
+}
+
+/// An indented line that begins with a place such as `/src/main.go:7`.
+fn is_source_line(line: &str) -> bool {
+    let place = line.trim_start().trim_start_matches("at ").trim_start_matches("from ");
+    let has_number =
+        place.split_once(':').is_some_and(|(_, rest)| rest.starts_with(char::is_numeric));
+    is_indented(line) && place.starts_with(['/', '.']) && has_number
 }
 
 /// Drops the usage text with which a run ends, except for the errors that some programs put after it.
@@ -82,6 +88,7 @@ mod tests {
             ("Traceback:", "  File \"a.py\", line 1, in b", "KeyError: no user", 2),
             ("-x is no user flag\nUsage of app:", "  -log level\n    \tinfo or error", "", 2),
             ("usage: app [-h]", "  [--flag FLAG]", "app: error: no user", 2),
+            ("no user in any of:\n  /etc/users", "", "", 2),
             ("FATAL no user", "closing a pool", "", 12),
         ] {
             let text = format!("{head}\n{}{end}", format!("{repeated}\n").repeat(20));
