@@ -39,8 +39,9 @@ fn backups_outlive_rot_a_lost_key_and_a_full_disk() {
     }
     let disk = Disk::new();
     let folder = disk.0.path();
-    let cluster =
-        Machines::up("backup-damage", 1, 0, &[&format!("--backup-url={}", folder.display())]);
+    let place = format!("--backup-url={}", folder.display());
+    let flags = [&place, "--etcd-disable-snapshots", "--volume-backup-schedule-cron=none"];
+    let cluster = Machines::up("backup-damage", 1, 0, &flags);
     let master = &cluster.masters[0];
     postgres::create_claim(&cluster, "db", "master-1");
     let volume = volume_of(&cluster, "db");
@@ -79,6 +80,6 @@ fn backups_outlive_rot_a_lost_key_and_a_full_disk() {
     master.terminate();
     let mut ballast = fs::File::create(folder.join("ballast")).expect("ours");
     std::io::copy(&mut std::io::repeat(1), &mut ballast).expect_err("the disk fills");
-    master.start(&["--backup-keep=1s"]);
+    master.start(&["--volume-backup-retention=1"]);
     patiently("old versions are deleted", || large_packs(folder).len() <= before - 2);
 }
