@@ -34,7 +34,7 @@ const PART_BYTES: u64 = 4 << 20;
 /// When the cluster found its place emptied, and began anew there.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Vanished {
-    second: i64,
+    pub(crate) second: i64,
     pub(crate) age: u64,
 }
 

@@ -8,6 +8,7 @@ use backup_state::catalog::retention::Retention;
 use backup_state::catalog::{Content, Entry, Files, Heartbeat, Origin};
 
 use crate::backup::coverage::{Coverage, Health, Subject};
+use crate::backup::damage::Vanished;
 use crate::backup::plan::{Outcome, Planner};
 use crate::backup::volume::Volume;
 use crate::backup::{Facts, Policy};
@@ -50,6 +51,10 @@ fn due(planner: &mut Planner, facts: &Facts, minute: i64) -> Option<Origin> {
 }
 
 fn health(facts: &mut Facts, minute: i64) -> Health {
+    health_of(Subject::Volumes, facts, minute)
+}
+
+fn health_of(subject: Subject, facts: &mut Facts, minute: i64) -> Health {
     facts.heartbeat.as_mut().unwrap().age = minute.unsigned_abs() * 60;
     let policy = Policy {
         is_continuous: true,
@@ -61,8 +66,34 @@ fn health(facts: &mut Facts, minute: i64) -> Health {
     };
     let coverage =
         Coverage { place: "/b/", policy: &policy, facts, reports: &[].into(), now: at(minute) };
-    let findings = coverage.findings().into_iter().filter(|it| it.subject == Subject::Volumes);
+    let findings = coverage.findings().into_iter().filter(|it| it.subject == subject);
     findings.map(|it| it.health).min().unwrap()
+}
+
+#[test]
+fn a_loss_of_the_past_is_a_warning_and_one_of_the_newest_snapshot_a_problem() {
+    type Change = fn(&mut Facts);
+    let emptied: Change = |it| it.vanished = Some(Vanished { second: 0, age: 0 });
+    let cases: [(Change, Subject, i64, Health); 6] = [
+        (|_| (), Subject::Objects, 2, Health::Ok),
+        (|it| it.entries[0].missing_since = Some(0), Subject::Volumes, 2, Health::Warning),
+        (|it| it.entries[2].missing_since = Some(0), Subject::Objects, 2, Health::Warning),
+        (|it| it.entries[3].missing_since = Some(0), Subject::Objects, 2, Health::Problem),
+        (emptied, Subject::Objects, 2, Health::Warning),
+        (emptied, Subject::Objects, 25 * 60, Health::Ok),
+    ];
+    for (nth, (change, subject, minute, expected)) in cases.into_iter().enumerate() {
+        let mut facts = cluster(&["a"]);
+        save(&mut facts, 0);
+        save(&mut facts, 1);
+        for sequence in [2, 3] {
+            let content = Content::Snapshot(Default::default());
+            let snapshot = Entry::new("own", Origin::Snapshot, at(1), content);
+            facts.entries.push(Entry { sequence, ..snapshot });
+        }
+        change(&mut facts);
+        assert_eq!(health_of(subject, &mut facts, minute), expected, "case {nth}");
+    }
 }
 
 #[test]
