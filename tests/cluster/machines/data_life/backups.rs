@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 use super::driver::Driver;
 use super::lab::last_line;
-use super::model::{Claim, Row};
+use super::model::{Claim, Row, Stamp};
 use super::output::{self, word_after};
 use super::volumes::namespace_yaml;
 
@@ -15,8 +15,13 @@ use super::volumes::namespace_yaml;
 const PRUNING: Duration = Duration::from_secs(6);
 /// More versions than a command would keep by the default of its own flag.
 const MANY_VERSIONS: usize = 6;
+/// How long a bucket that is broken stays so once a restore waits for it.
+const SHORT_OUTAGE: Duration = Duration::from_secs(10);
 
-impl Driver<'_> {
+/// What happens beside a command. Its second argument tells whether that still runs.
+type Meanwhile<'a, 'lab> = &'a dyn Fn(&mut Driver<'lab>, &mut dyn FnMut() -> bool);
+
+impl<'lab> Driver<'lab> {
     /// Lists the versions, and requires all whose retention has not ended.
     pub(super) fn observe(&mut self) {
         self.observe_with(&[self.settings.retention]);
@@ -35,6 +40,10 @@ impl Driver<'_> {
 
     pub(super) fn write_and_back_up(&mut self, claim: Claim) {
         self.write(claim);
+        self.back_up(claim);
+    }
+
+    pub(super) fn back_up(&mut self, claim: Claim) {
         self.save(&format!("volume backup {}", claim.args()), &[claim]);
     }
 
@@ -56,7 +65,7 @@ impl Driver<'_> {
             let id = word_after(&output, &format!("{claim:?}: version ")).unwrap_or_default();
             let is_listed = self.model.version(id).is_some();
             assert!(is_listed, "retention: the new version {id:?} of {claim:?} is not listed");
-            self.model.saved(*claim, id, Timestamp::now());
+            self.model.backed_up(*claim, id, Timestamp::now());
         }
     }
 
@@ -79,8 +88,12 @@ impl Driver<'_> {
         let has_versions = !self.model.retained(claim).is_empty();
         let known = self.model.versions.len();
 
-        match self.restore(claim, claim, "") {
-            Ok(id) => {
+        let wait = |driver: &mut Self, is_running: &mut dyn FnMut() -> bool| {
+            driver.outlast(SHORT_OUTAGE, is_running);
+        };
+        let meanwhile: Option<Meanwhile<'_, 'lab>> = self.place.is_broken.then_some(&wait);
+        match self.restore(claim, claim, "", meanwhile) {
+            Ok((id, _)) => {
                 let is_later = self.model.versions[known..].iter().any(|it| it.row.id == id);
                 assert!(
                     is_later || newest.as_ref().is_none_or(|newest| *newest == id),
@@ -105,8 +118,8 @@ impl Driver<'_> {
         let id = &ids[pick % ids.len()];
 
         let target = if in_place { claim } else { Claim { name: "copy", ..claim } };
-        match self.restore(claim, target, &format!("--version {id}")) {
-            Ok(restored) => assert_eq!(restored, *id, "restore: it takes another version"),
+        match self.restore(claim, target, &format!("--version {id}"), None) {
+            Ok((restored, _)) => assert_eq!(restored, *id, "restore: it takes another version"),
             Err(output) => {
                 // The cluster may just have made a version that ends this one's retention.
                 self.observe();
@@ -118,8 +131,14 @@ impl Driver<'_> {
     }
 
     /// Runs `volume restore`, and compares the files with the version that it names. Returns that
-    /// version's id, or the output of a refusal.
-    fn restore(&mut self, claim: Claim, target: Claim, flags: &str) -> Result<String, String> {
+    /// version's id and stamp, or the output of a refusal.
+    pub(super) fn restore(
+        &mut self,
+        claim: Claim,
+        target: Claim,
+        flags: &str,
+        meanwhile: Option<Meanwhile<'_, 'lab>>,
+    ) -> Result<(String, Stamp), String> {
         let mut words = format!("volume restore {} {flags}", claim.args());
         if target != claim {
             words += &format!(" --into {}", target.name);
@@ -133,7 +152,14 @@ impl Driver<'_> {
             self.write(claim);
         }
 
-        let result = self.master().run(&words);
+        let mut process = self.master().spawn(&words);
+        if let Some(meanwhile) = meanwhile {
+            meanwhile(self, &mut || process.ended().is_none());
+        }
+        let result = self.master().finish(&words, process);
+        if meanwhile.is_some() && !self.place.is_broken {
+            self.await_well();
+        }
         if result.is_err() && is_new {
             self.forget(target);
         }
@@ -147,6 +173,12 @@ impl Driver<'_> {
         };
         self.compare(claim, found, &expected, "`volume restore`");
 
+        if target == claim && is_new {
+            // Helm, for one, knows its claims by their labels.
+            let query = format!("get pvc {} -o jsonpath={{.metadata.labels.owner}}", claim.args());
+            let owner = self.master().succeed(&query);
+            assert!(owner == claim.namespace, "restore: {claim:?} is back without its labels");
+        }
         if target == claim {
             self.model.restored(claim, &id, found, Timestamp::now());
         } else {
@@ -158,6 +190,6 @@ impl Driver<'_> {
         }
         self.repair_bucket();
         self.observe();
-        Ok(id)
+        Ok((id, found))
     }
 }

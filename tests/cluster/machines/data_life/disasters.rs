@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::driver::Driver;
 use super::files::{self, Location};
-use super::generator::{Disaster, Style};
+use super::generator::{Copying, Disaster, Style};
 use super::lab::{Machine, Storage, last_line, patiently};
 use super::model::{Claim, DATABASE, EMPTY, Stamps};
 use super::output::{LAG, Status};
@@ -18,6 +18,8 @@ use super::volumes::{claim_yaml, read_marker, set_marker};
 
 /// Longer than `status` needs to notice a broken bucket.
 const OUTAGE: Duration = Duration::from_secs(20);
+/// How long a copy of the folder takes. Files that the cluster replaces regularly are gone by then.
+const COPYING: Duration = Duration::from_secs(42);
 
 /// For each lost claim the stamps that it must come back with, or `None` if it may stay lost.
 type Promises = BTreeMap<Claim, Option<Stamps>>;
@@ -25,9 +27,10 @@ type Promises = BTreeMap<Claim, Option<Stamps>>;
 impl<'lab> Driver<'lab> {
     /// Waits until `status` calls the present claims, images and settings saved as objects. Their
     /// contents and the marker may still be unsaved.
-    fn settle(&mut self) -> Status {
+    pub(super) fn settle(&mut self) -> Status {
         self.repair_bucket();
         self.set_clock(0);
+        self.ensure_ledger_is_saved();
         if self.is_continuous() {
             let left = Timestamp::now().duration_until(self.changed + LAG);
             thread::sleep(left.try_into().unwrap_or_default());
@@ -54,6 +57,13 @@ impl<'lab> Driver<'lab> {
 
     pub(super) fn lose_all(&mut self, disaster: Disaster, is_last: bool) {
         let mut status = self.settle();
+        if let Disaster::LiveCopy(copying) = disaster
+            && self.lab.storage == Storage::Folder
+            && !self.may_expire()
+        {
+            return self.restore_live_copy(copying, &status);
+        }
+
         let is_verified = disaster == Disaster::AfterVerify && self.verify(&status);
         match disaster {
             Disaster::DuringOutage => {
@@ -69,7 +79,9 @@ impl<'lab> Driver<'lab> {
                 }
             }
             // Every listed version must still have its bytes.
-            _ if !self.is_legacy => drop(self.master().succeed("volume verify")),
+            _ if !self.features.is_legacy && !self.place.is_damaged => {
+                self.master().succeed("volume verify");
+            }
             _ => {}
         }
         let later = self.status();
@@ -88,6 +100,11 @@ impl<'lab> Driver<'lab> {
         }
 
         let successor = self.restore_cluster(&[]);
+        if disaster == Disaster::OutageInRestore {
+            self.lab.set_broken(&self.place.name, true);
+            self.while_pods_wait(&successor, || thread::sleep(OUTAGE));
+            self.lab.set_broken(&self.place.name, false);
+        }
         let found = self.compare_cluster(&successor, &status, is_verified);
         self.machines.push(successor);
         if is_last {
@@ -96,6 +113,10 @@ impl<'lab> Driver<'lab> {
 
         self.model.marker.push(read_marker(self.master()), Timestamp::now());
         self.model.revisions.clear();
+        self.model.keep_moments_before(status.objects_saved());
+        if !self.is_continuous() {
+            self.model.forget_moments();
+        }
         self.adopt(&self.claims(), &found);
         if !status.images_are_saved() {
             for (stamp, namespace) in std::mem::take(&mut self.model.images) {
@@ -106,8 +127,45 @@ impl<'lab> Driver<'lab> {
         self.changed = Timestamp::now();
     }
 
+    /// Copies the folder while the cluster works, and then loses both. The copy must have all that
+    /// `status` had stated before it began.
+    fn restore_live_copy(&mut self, copying: Copying, status: &Status) {
+        let promises = self.promises(&self.claims(), status);
+        let copy = self.new_place();
+        let is_volume = |path: &&String| path.contains("/volumes/");
+        let is_early = |path: &&String| match copying {
+            Copying::ListFirst => false,
+            Copying::VolumesFirst => is_volume(path),
+            Copying::VolumesLast => !is_volume(path),
+        };
+
+        let mut paths = self.lab.list(&self.place.name);
+        self.lab.copy(&self.place.name, &copy.name, paths.iter().filter(is_early));
+        self.write_marker();
+        // No copy could keep a version that expires before its turn.
+        if self.settings.retention == 0 {
+            self.claims().into_iter().for_each(|claim| self.write_and_back_up(claim));
+        }
+        if copying == Copying::ListFirst {
+            thread::sleep(COPYING);
+        } else {
+            thread::sleep(LAG.unsigned_abs());
+            paths = self.lab.list(&self.place.name);
+        }
+        self.lab.copy(&self.place.name, &copy.name, paths.iter().filter(|path| !is_early(path)));
+
+        self.machines.iter_mut().for_each(|machine| machine.stop(Signal::SIGKILL));
+        self.machines.clear();
+        fs::remove_dir_all(self.lab.shared(&self.place.name)).expect("the folder is ours");
+        self.place.name = copy.name;
+        let next = self.new_place();
+        let successor = self.restore_cluster(&self.place_flags(&next));
+        self.compare_with_promises(&successor, status, &promises, false);
+        self.lab.count("compared: a cluster from a copy of its live backups");
+    }
+
     /// Whether `snapshot verify` passes. It may fail only for data that `status` calls unsaved.
-    fn verify(&self, status: &Status) -> bool {
+    pub(super) fn verify(&self, status: &Status) -> bool {
         let result = self.with_timeline("--timeline", |choice| {
             self.master().run(&self.on_backups(&format!("snapshot verify {}", choice.concat())))
         });
@@ -166,25 +224,36 @@ impl<'lab> Driver<'lab> {
         status: &Status,
         is_verified: bool,
     ) -> BTreeMap<Claim, Location> {
+        let mut promises = self.promises(&self.claims(), status);
+        if is_verified {
+            for (claim, promise) in &mut promises {
+                promise.get_or_insert_with(|| self.model.ever_held(*claim));
+            }
+        }
+        self.compare_with_promises(master, status, &promises, is_verified)
+    }
+
+    fn compare_with_promises(
+        &self,
+        master: &Machine<'_>,
+        status: &Status,
+        promises: &Promises,
+        is_verified: bool,
+    ) -> BTreeMap<Claim, Location> {
         let saved = status.objects_saved().expect("status: it knows of no saved objects");
         let expected = self.model.marker.since(saved);
         let found = read_marker(master);
         assert!(expected.contains(&found), "status: the objects are of {found}, not {expected:?}");
         self.lab.count("compared: the objects of a restored cluster");
 
-        let claims = self.claims();
-        let mut promises = self.promises(&claims, status);
-        if is_verified {
-            for (claim, promise) in &mut promises {
-                promise.get_or_insert_with(|| self.model.ever_held(*claim));
-            }
+        let found = self.while_pods_wait(master, || {
+            self.compare_volumes(slice::from_ref(master), promises, "a restored cluster")
+        });
+        // During a drill, production goes on pruning.
+        let may_expire = !self.machines.is_empty() && self.may_expire();
+        if !may_expire && let Some(saved) = self.ledger.as_ref().and_then(|ledger| ledger.saved) {
+            self.expect_ledger(master, None, saved, "a restore of the cluster");
         }
-        // A volume whose node is gone comes back only for a pod.
-        let mut orphans = claims;
-        orphans.retain(|claim| self.locations[claim].node != master.node);
-        orphans.iter().for_each(|claim| start_pod(master, &[*claim]));
-        let found = self.compare_volumes(slice::from_ref(master), &promises, "a restored cluster");
-        orphans.iter().for_each(|claim| stop_pod(master, *claim));
 
         if is_verified || status.images_are_saved() {
             for (stamp, namespace) in &self.model.images {
@@ -194,6 +263,16 @@ impl<'lab> Driver<'lab> {
             }
         }
         found
+    }
+
+    /// A volume whose node is gone comes back only for a pod.
+    fn while_pods_wait<T>(&self, master: &Machine<'_>, work: impl FnOnce() -> T) -> T {
+        let mut orphans = self.claims();
+        orphans.retain(|claim| self.locations[claim].node != master.node);
+        orphans.iter().for_each(|claim| start_pod(master, &[*claim]));
+        let result = work();
+        orphans.iter().for_each(|claim| stop_pod(master, *claim));
+        result
     }
 
     /// Waits until each lost claim is back, or `volume ls` names a cause that the model accepts.
@@ -278,6 +357,8 @@ impl<'lab> Driver<'lab> {
         self.master().apply(&claim_yaml(cache, &node, false));
         self.relocate(cache);
 
+        self.ensure_ledger_is_saved();
+        let ledger = self.ledger_on(&node);
         let lost = self.claims_on(&node);
         let mut promises = self.promises(&lost, &self.await_well());
         self.machines.remove(index);
@@ -296,6 +377,10 @@ impl<'lab> Driver<'lab> {
         }
         let found = self.compare_volumes(&self.machines, &promises, "a lost machine");
         assert_eq!(self.relocate(cache), EMPTY, "restore: the cache has files");
+        if let Some((start, _)) = ledger {
+            let saved = self.ledger.as_ref().and_then(|it| it.saved).expect("it was saved");
+            self.expect_ledger(self.master(), Some(&start), saved, "the loss of its machine");
+        }
 
         stop_pod(self.master(), claim);
         self.adopt(&[&lost[..], &[cache]].concat(), &found);
@@ -304,7 +389,7 @@ impl<'lab> Driver<'lab> {
     pub(super) fn drill(&mut self, own_place: bool) {
         let status = self.settle();
         // Release 0.2.0 reads volumes only where its backups go.
-        let own_place = own_place && !self.is_legacy;
+        let own_place = own_place && !self.features.is_legacy;
         let mut flags = Vec::new();
         if own_place {
             let place = self.new_place();
@@ -323,6 +408,7 @@ impl<'lab> Driver<'lab> {
 
     /// A copy of the only machine starts at another site, with the same settings.
     pub(super) fn clone_master(&mut self, copy_first: bool) {
+        self.uninstall_ledger();
         self.write(DATABASE);
         self.settle();
         let mut clone = self.lab.machine(None);
@@ -340,7 +426,7 @@ impl<'lab> Driver<'lab> {
         self.work_on_rival(clone, Some((DATABASE, location.expect("the clone has the volume"))));
         // Either of the two may have left the timeline to the other.
         self.await_well();
-        self.model.revisions.clear();
+        self.model.forget_moments();
     }
 
     /// A drill or a clone saves stamps that production must never get, and enough to prune.
@@ -397,7 +483,7 @@ impl<'lab> Driver<'lab> {
 
         let flags = self.configure(self.master(), self.backup_flags());
         self.machines[0].start(&flags);
-        self.model.revisions.clear();
+        self.model.forget_moments();
         self.await_well();
         output
     }

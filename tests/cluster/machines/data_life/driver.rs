@@ -1,7 +1,8 @@
 //! Plays the operator: carries out a plan, and keeps the model in step with the cluster.
 //!
 //! This file has the settings, restarts and faults. The other steps are in [`super::volumes`],
-//! [`super::backups`] and [`super::disasters`].
+//! [`super::backups`], [`super::moments`], [`super::ledger`], [`super::damage`] and
+//! [`super::disasters`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +15,9 @@ use tests::s3;
 use super::files::Location;
 use super::generator::{Flags, Plan, Settings, Shape, Step, Style};
 use super::lab::{Lab, Machine, Storage, last_line, patiently};
+use super::ledger::Ledger;
 use super::model::{Claim, Model, Stamp};
+use super::moments::Former;
 use super::output::Status;
 
 /// How long libfaketime may take to notice another offset.
@@ -28,13 +31,35 @@ pub(super) struct Driver<'lab> {
     pub(super) locations: BTreeMap<Claim, Location>,
     pub(super) settings: Settings,
     pub(super) place: Place,
+    pub(super) former: Option<Former>,
+    pub(super) ledger: Option<Ledger>,
     /// The offset of the clock in seconds; `None` until its first step.
     pub(super) clock: Option<i64>,
     /// The last change of claims, images, machines or settings.
     pub(super) changed: Timestamp,
+    pub(super) features: Features,
+    last_stamp: Stamp,
+}
+
+/// What the binary under test can do, by its help. The model also judges earlier releases.
+pub(super) struct Features {
     /// Release 0.2.0 has no `--backup-url`, and its commands need the flags of the place.
     pub(super) is_legacy: bool,
-    last_stamp: Stamp,
+    /// Whether `rewind` restores files from the backups. Before, only `volume restore` did.
+    pub(super) rewinds_files: bool,
+    has_keep: bool,
+}
+
+impl Features {
+    fn of(machine: &Machine<'_>) -> Self {
+        let help = |command| machine.run_quietly(&format!("{command} --help")).expect("it runs");
+        let up = help("up");
+        Self {
+            is_legacy: !up.contains("--backup-passphrase-file"),
+            rewinds_files: help("rewind").contains("--volumes"),
+            has_keep: up.contains("--backup-keep"),
+        }
+    }
 }
 
 /// The folder that production backs up to.
@@ -42,6 +67,8 @@ pub(super) struct Driver<'lab> {
 pub(super) struct Place {
     pub(super) name: String,
     pub(super) is_broken: bool,
+    /// Whether a file was damaged, so that some earlier backups may be unsound.
+    pub(super) is_damaged: bool,
     /// Whether a drill or a clone has written there, so that a restore may ask for the timeline.
     pub(super) has_rivals: bool,
     /// Production's timeline.
@@ -62,10 +89,9 @@ impl<'lab> Driver<'lab> {
 
     fn found_cluster(lab: &'lab Lab, plan: &Plan) -> Self {
         let master = lab.machine(None);
-        let help = master.run_quietly("up --help").expect("the binary runs");
-        let is_legacy = !help.contains("--backup-passphrase-file");
+        let features = Features::of(&master);
         let mut settings = plan.settings;
-        if is_legacy {
+        if features.is_legacy {
             settings.style = Style::Continuous;
         }
         lab.note(&format!("== {:?}, {settings:?}", plan.shape));
@@ -77,9 +103,11 @@ impl<'lab> Driver<'lab> {
             locations: BTreeMap::new(),
             settings,
             place: Place::default(),
+            former: None,
+            ledger: None,
             clock: None,
             changed: Timestamp::now(),
-            is_legacy,
+            features,
             last_stamp: 0,
         };
         driver.place = driver.new_place();
@@ -114,6 +142,18 @@ impl<'lab> Driver<'lab> {
             Step::RestoreVersion { claim, pick, in_place } => {
                 self.restore_version(claim, pick, in_place);
             }
+            Step::RewindClaim { claim, pick } => self.rewind_claim(claim, pick),
+            Step::ChangePlace(claim) => self.change_place(claim),
+            Step::RestoreFromFormer(claim) => self.restore_from_former(claim),
+            Step::RestoreThroughOutage(claim) => self.restore_through_outage(claim),
+            Step::SaveLedger { by_snapshot } => self.save_ledger(by_snapshot),
+            Step::RewindLedger { by_snapshot } => self.rewind_ledger(by_snapshot),
+            Step::DamageVersion { claim, part, harm, by_hand } => {
+                self.damage_version(claim, part, harm, by_hand);
+            }
+            Step::DamageChanges(harm) => self.damage_changes(harm),
+            Step::DamageHeartbeats(harm) => self.damage_heartbeats(harm),
+            Step::EmptyBucket => self.empty_bucket(),
             Step::RestoreRevision { pick } => self.restore_revision(pick),
             Step::RestoreBeforeSwitch(claim) => self.restore_before_switch(claim),
             Step::Move(claim) => self.move_volume(claim),
@@ -142,6 +182,19 @@ impl<'lab> Driver<'lab> {
         let name = format!("place-{}", self.new_stamp());
         fs::create_dir(self.lab.shared(&name)).expect("the folder is ours");
         Place { name, ..Place::default() }
+    }
+
+    /// The place holds nothing of what was saved so far.
+    pub(super) fn begin_with_empty_place(&mut self) {
+        self.model.change_place();
+        if let Some(ledger) = &mut self.ledger {
+            ledger.saved = None;
+        }
+    }
+
+    /// Whether a version may expire without a step, within seconds.
+    pub(super) fn may_expire(&self) -> bool {
+        self.settings.has_schedule && self.settings.retention > 0
     }
 
     pub(super) fn is_continuous(&self) -> bool {
@@ -179,7 +232,10 @@ impl<'lab> Driver<'lab> {
     /// All settings of the backups.
     pub(super) fn backup_flags(&self) -> Vec<String> {
         let mut flags = [self.place_flags(&self.place), self.access_flags()].concat();
-        flags.push(format!("--volume-backup-retention={}", self.settings.retention));
+        flags.push(match self.settings.retention {
+            0 if self.features.has_keep => "--backup-keep=30d".to_owned(),
+            count => format!("--volume-backup-retention={count}"),
+        });
         if self.settings.style == Style::Continuous {
             flags.push("--continuous-backup".to_owned());
         }
@@ -200,7 +256,7 @@ impl<'lab> Driver<'lab> {
 
     /// Completes a command that works on the backups.
     pub(super) fn on_backups(&self, words: &str) -> String {
-        if !self.is_legacy {
+        if !self.features.is_legacy {
             return words.to_owned();
         }
         let flags = [self.place_flags(&self.place), self.access_flags()].concat();
@@ -226,7 +282,7 @@ impl<'lab> Driver<'lab> {
         self.changed = Timestamp::now();
     }
 
-    fn restart(&mut self, change: Flags, crash: bool) {
+    pub(super) fn restart(&mut self, change: Flags, crash: bool) {
         let signal = if crash { Signal::SIGKILL } else { Signal::SIGTERM };
         let former_retention = self.settings.retention;
         match change {
@@ -240,16 +296,16 @@ impl<'lab> Driver<'lab> {
                 self.repair_bucket();
                 self.observe();
                 self.place = self.new_place();
-                self.model.change_place();
+                self.begin_with_empty_place();
             }
-            Flags::OffAndOn if self.is_legacy => {}
+            Flags::OffAndOn if self.features.is_legacy => {}
             Flags::OffAndOn => {
                 self.repair_bucket();
                 self.restart_masters(&["--backup-url=none".to_owned()], signal);
                 patiently(|| self.status().backups_are_off().then_some(()))
                     .expect("status: it does not say that backups are off");
                 self.write_marker();
-                self.model.revisions.clear();
+                self.model.forget_moments();
             }
         }
 

@@ -12,8 +12,15 @@ use super::model::{Claim, EMPTY, Stamp};
 
 const FILE: &str = "data";
 
+/// The stamps from this one on have megabytes that compress badly, so their restore takes a while.
+pub(super) const LARGE: Stamp = 900_000;
+
 /// Three stamps in a row have the same size, so that the size alone does not show a change.
 fn content(stamp: Stamp) -> String {
+    if stamp >= LARGE {
+        let noise = |line: u64| (line ^ stamp).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+        return (0..200_000).map(|line| format!("{stamp} {:x}\n", noise(line))).collect();
+    }
     (0..100 + stamp / 3 % 5 * 200).map(|line| format!("{stamp:06} {line}\n")).collect()
 }
 

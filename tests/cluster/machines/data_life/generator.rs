@@ -31,7 +31,7 @@ pub(super) struct Settings {
     pub(super) style: Style,
     /// In `config.yaml`, rather than on the command line.
     pub(super) in_file: bool,
-    /// 0 keeps all versions.
+    /// A number of versions. 0 keeps all that a seed makes, by `--backup-keep` where that exists.
     pub(super) retention: usize,
     pub(super) has_passphrase: bool,
     /// Whether scheduled backups of volumes run between the steps.
@@ -65,6 +65,31 @@ pub(super) enum Step {
         pick: usize,
         in_place: bool,
     },
+    /// Takes a claim back to the time of one of its backups.
+    RewindClaim {
+        claim: Claim,
+        pick: usize,
+    },
+    /// Backs up a claim, and gives the cluster an empty place.
+    ChangePlace(Claim),
+    RestoreFromFormer(Claim),
+    RestoreThroughOutage(Claim),
+    /// Backs up a workload of two claims while it writes. It goes on during the later steps.
+    SaveLedger {
+        by_snapshot: bool,
+    },
+    RewindLedger {
+        by_snapshot: bool,
+    },
+    DamageVersion {
+        claim: Claim,
+        part: Part,
+        harm: Harm,
+        by_hand: bool,
+    },
+    DamageChanges(Harm),
+    DamageHeartbeats(Harm),
+    EmptyBucket,
     /// Restores the objects of an earlier revision on a spare machine.
     RestoreRevision {
         pick: usize,
@@ -104,6 +129,21 @@ pub(super) enum Undo {
     RestoreCluster,
 }
 
+/// A kind of file in a volume's repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    Pack,
+    Index,
+    Key,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Harm {
+    Loss,
+    /// One byte changes.
+    Rot,
+}
+
 /// The backup settings of a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flags {
@@ -124,6 +164,20 @@ pub(super) enum Disaster {
     DuringOutage,
     /// The folder is lost too, and a copy of it has another path.
     OffSiteCopy,
+    /// The copy was made while the cluster ran. Only a last step.
+    LiveCopy(Copying),
+    /// The bucket breaks while the volumes are on their way back.
+    OutageInRestore,
+}
+
+/// The order in which a program copies a folder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Copying {
+    /// As `rsync`: it lists all files, and reads them much later.
+    ListFirst,
+    /// As `cp -r`: it lists each folder when its turn comes.
+    VolumesFirst,
+    VolumesLast,
 }
 
 impl Plan {
@@ -148,15 +202,20 @@ impl Plan {
         };
 
         let mut steps = vec![Step::BackUp(DATABASE)];
-        for _ in 0..random.random_range(10..19) {
-            steps.push(draw_step(random, shape));
+        for _ in 0..random.random_range(8..15) {
+            let is_ordinary = random.random_bool(0.75);
+            steps.push(if is_ordinary { draw_step(random, shape) } else { draw_hardship(random) });
         }
-        steps.push(Step::LoseAll(match random.random_range(0..10) {
+        steps.push(Step::LoseAll(match random.random_range(0..14) {
             0 => Disaster::Plain,
             1..4 => Disaster::AmidWrites,
             4..7 => Disaster::AfterVerify,
             7 => Disaster::DuringOutage,
-            _ => Disaster::OffSiteCopy,
+            8 => Disaster::OffSiteCopy,
+            9..11 => Disaster::LiveCopy(Copying::ListFirst),
+            11 => Disaster::LiveCopy(Copying::VolumesFirst),
+            12 => Disaster::LiveCopy(Copying::VolumesLast),
+            _ => Disaster::OutageInRestore,
         }));
         Self { shape, settings, steps }
     }
@@ -167,7 +226,7 @@ impl Plan {
 }
 
 fn draw_step(random: &mut StdRng, shape: Shape) -> Step {
-    let claim = one_of(random, &[DATABASE, DATABASE, DATABASE, WIKI, NAMESAKE]);
+    let claim = draw_claim(random);
     let undo = [Undo::Never, Undo::Never, Undo::Rewind, Undo::Rewind, Undo::RestoreCluster];
     let undo = one_of(random, &undo);
     let coin = random.random_bool(0.5);
@@ -183,7 +242,8 @@ fn draw_step(random: &mut StdRng, shape: Shape) -> Step {
         45..51 => Step::DeleteClaim(claim, undo),
         51..54 => Step::DeleteNamespace(claim, undo),
         54..62 => Step::RestoreNewest(claim),
-        62..72 => Step::RestoreVersion { claim, pick, in_place: coin },
+        62..67 => Step::RestoreVersion { claim, pick, in_place: coin },
+        67..72 => Step::RewindClaim { claim, pick },
         72 => Step::RestoreBeforeSwitch(claim),
         73..75 => Step::RestoreRevision { pick },
         75..78 => Step::Drill { own_place: random.random_bool(0.3) },
@@ -196,6 +256,30 @@ fn draw_step(random: &mut StdRng, shape: Shape) -> Step {
         112..120 => Step::Drain { claim, remove: coin },
         _ => Step::LoseMachine(claim),
     }
+}
+
+/// A step in which the workload or the bucket makes a backup hard to use.
+fn draw_hardship(random: &mut StdRng) -> Step {
+    let claim = draw_claim(random);
+    let part = one_of(random, &[Part::Pack, Part::Pack, Part::Index, Part::Key]);
+    let harm = one_of(random, &[Harm::Loss, Harm::Rot]);
+    let coin = random.random_bool(0.5);
+
+    match random.random_range(0..100) {
+        0..18 => Step::SaveLedger { by_snapshot: coin },
+        18..30 => Step::RewindLedger { by_snapshot: coin },
+        30..55 => Step::DamageVersion { claim, part, harm, by_hand: coin },
+        55..62 => Step::DamageChanges(harm),
+        62..69 => Step::DamageHeartbeats(harm),
+        69..76 => Step::EmptyBucket,
+        76..84 => Step::ChangePlace(claim),
+        84..94 => Step::RestoreFromFormer(claim),
+        _ => Step::RestoreThroughOutage(claim),
+    }
+}
+
+fn draw_claim(random: &mut StdRng) -> Claim {
+    one_of(random, &[DATABASE, DATABASE, DATABASE, WIKI, NAMESAKE])
 }
 
 fn draw_flags(random: &mut StdRng) -> Flags {

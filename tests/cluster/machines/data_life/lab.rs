@@ -86,6 +86,10 @@ impl Lab {
             fs::write(self.shared(name), text).expect("the folder is ours");
         }
 
+        fs::create_dir(self.shared("tools")).expect("the folder is ours");
+        let mut copy = Command::new("sh");
+        run(copy.args(["-c", r#"cp "$(command -v busybox)" "$0" || :"#]).arg(self.shared("tools")));
+
         if has_own_clock {
             self.libfaketime = tools::libfaketime();
             self.set_clock(0);
@@ -182,8 +186,13 @@ impl Lab {
         }
     }
 
+    /// A program that runs beside the bucket.
+    pub(super) fn command(&self, program: &str) -> Command {
+        self.world.command(program)
+    }
+
     fn shell(&self, script: &str) {
-        run(self.world.command("sh").args(["-ec", script]));
+        run(self.command("sh").args(["-ec", script]));
     }
 
     /// Adds to the journal.
@@ -291,7 +300,27 @@ impl Machine<'_> {
 
     /// Runs `orchestrator WORDS`, and returns its output as a success or a failure.
     pub(super) fn run(&self, words: &str) -> Result<String, String> {
-        let result = self.run_quietly(words);
+        self.judge(words, self.run_quietly(words))
+    }
+
+    /// Starts `orchestrator WORDS`, for [`Self::finish`].
+    pub(super) fn spawn(&self, words: &str) -> Process {
+        let log = self.disk.join("command");
+        fs::write(&log, "").expect("the disk is ours");
+        Process::start(&mut self.command(&[], words), &log)
+    }
+
+    /// Waits for the end of a command, and returns what [`Self::run`] would.
+    pub(super) fn finish(&self, words: &str, mut process: Process) -> Result<String, String> {
+        let status = patiently(|| process.ended());
+        let output = process.output();
+        let is_success = status.is_some_and(|status| status.success());
+        let result = self.judge(words, if is_success { Ok(output) } else { Err(output) });
+        assert!(status.is_some(), "progress: `{words}` hangs");
+        result
+    }
+
+    fn judge(&self, words: &str, result: Result<String, String>) -> Result<String, String> {
         self.note(words, &result);
         if let Err(output) = &result {
             assert!(!output.contains("timeout: sending signal"), "progress: `{words}` hangs");

@@ -12,12 +12,16 @@
 //! `DATA_LIFE_*` are described in `tests/docs/recovery.md`.
 
 mod backups;
+mod bucket;
+mod damage;
 mod disasters;
 mod driver;
 mod files;
 mod generator;
 mod lab;
+mod ledger;
 mod model;
+mod moments;
 mod output;
 mod upgrade;
 mod volumes;
@@ -58,6 +62,15 @@ fn many_seeds_with_s3() {
     run_seeds("data_life::many_seeds_with_s3", 50..70, Storage::S3);
 }
 
+#[test]
+#[ignore = "prints the steps of DATA_LIFE_SEEDS, to choose among them"]
+fn print_plans() {
+    for seed in parse_seeds(&env::var("DATA_LIFE_SEEDS").expect("DATA_LIFE_SEEDS is set")) {
+        let Plan { shape, settings, steps } = Plan::draw(seed);
+        eprintln!("seed {seed}: {shape:?}, {settings:?}, {steps:?}");
+    }
+}
+
 /// The results of the seeds that have ended.
 #[derive(Default)]
 struct Tally {
@@ -72,6 +85,9 @@ fn run_seeds(test: &str, default_seeds: Range<u64>, storage: Storage) {
     }
     if tools::libfaketime().is_none() {
         return tests::skip(test, "needs libfaketime");
+    }
+    if !tests::installed(test, &["busybox"]) {
+        return;
     }
     if storage == Storage::S3 && tools::theirs("weed").is_none() {
         return tests::skip(test, "needs SeaweedFS");

@@ -88,6 +88,15 @@ pub(super) struct Version {
     pub(super) is_retained: bool,
 }
 
+/// A time at which the newest version of a claim had its files.
+#[derive(Clone)]
+pub(super) struct Moment {
+    pub(super) claim: Claim,
+    pub(super) time: Timestamp,
+    pub(super) stamp: Stamp,
+    version: String,
+}
+
 #[derive(Default)]
 pub(super) struct Model {
     /// Includes deleted claims, and earlier claims of the same name.
@@ -99,6 +108,8 @@ pub(super) struct Model {
     pub(super) versions: Vec<Version>,
     /// For each claim, the id of the version that was last made or restored.
     pub(super) newest: BTreeMap<Claim, String>,
+    /// The ends of the backups that were asked for, while the objects of those times are known.
+    moments: Vec<Moment>,
     /// The ConfigMap that stands for all objects.
     pub(super) marker: History,
     /// The marker's writes that the continuous backup must have, with their revisions.
@@ -118,9 +129,9 @@ impl Model {
         self.trash.extend(self.volumes.remove_entry(&claim));
     }
 
-    /// The files of a deleted claim are back, perhaps in a volume that has no backup yet.
+    /// The files of a deleted claim are back, and its backups still count.
     pub(super) fn undelete(&mut self, claim: Claim) {
-        self.volumes.insert(claim, Volume { created: self.trash[&claim].created, saved: None });
+        self.volumes.extend(self.trash.remove_entry(&claim));
     }
 
     /// Records that the version `id` holds the present files of `claim`.
@@ -135,6 +146,44 @@ impl Model {
         let since = self.versions.iter().map(|version| &version.row).skip_while(|row| row.id != id);
         let later = since.filter(|row| row.claim == claim && row.origin == "schedule").last();
         self.newest.insert(claim, later.map_or(id, |row| &row.id).to_owned());
+    }
+
+    /// Records that a command has just made the version `id`.
+    pub(super) fn backed_up(&mut self, claim: Claim, id: &str, now: Timestamp) {
+        self.saved(claim, id, now);
+        let stamp = self.files[&claim].current();
+        self.moments.push(Moment { claim, time: now, stamp, version: id.to_owned() });
+    }
+
+    /// The moments to which the present volume of a claim can go back, oldest first.
+    pub(super) fn moments(&self, claim: Claim) -> Vec<Moment> {
+        let retained = self.retained(claim);
+        let is_kept = |moment: &&Moment| retained.contains(&moment.version);
+        self.moments.iter().filter(is_kept).filter(|it| self.has_volume(it)).cloned().collect()
+    }
+
+    /// Whether a claim still has the volume that it had at that moment.
+    pub(super) fn has_volume(&self, moment: &Moment) -> bool {
+        self.volumes.get(&moment.claim).is_some_and(|volume| volume.created <= moment.time)
+    }
+
+    /// The objects of earlier times may be lost.
+    pub(super) fn forget_moments(&mut self) {
+        self.moments.clear();
+        self.revisions.clear();
+    }
+
+    /// The cluster was restored from a backup that reaches up to `saved`.
+    pub(super) fn keep_moments_before(&mut self, saved: Option<Timestamp>) {
+        self.moments.retain(|moment| Some(moment.time) < saved);
+    }
+
+    /// Any version of a claim may have lost its data, since versions share files.
+    pub(super) fn damage(&mut self, claim: Claim) {
+        let versions = self.versions.iter_mut().filter(|version| version.row.claim == claim);
+        versions.for_each(|version| version.is_retained = false);
+        self.volumes.get_mut(&claim).expect("the claim exists").saved = None;
+        self.newest.remove(&claim);
     }
 
     /// Records that the version `id` has given `stamp` to a claim.
@@ -212,7 +261,7 @@ impl Model {
         self.versions.iter_mut().for_each(|version| version.is_retained = false);
         self.volumes.values_mut().for_each(|volume| volume.saved = None);
         self.newest.clear();
-        self.revisions.clear();
+        self.forget_moments();
     }
 }
 

@@ -27,6 +27,7 @@ kind: PersistentVolumeClaim
 metadata:
   name: {name}
   namespace: {namespace}
+  labels: {{owner: {namespace}}}
   annotations:
     volume.kubernetes.io/selected-node: {node}
     orchestrator.local/backup: '{is_backed_up}'
@@ -69,6 +70,10 @@ impl Driver<'_> {
         }
 
         let stamp = self.new_stamp();
+        self.write_stamp(claim, stamp);
+    }
+
+    pub(super) fn write_stamp(&mut self, claim: Claim, stamp: Stamp) {
         let directory = &self.locations[&claim].directory;
         let is_intact =
             directory.exists() && files::read(directory) == self.model.files[&claim].current();
@@ -255,7 +260,11 @@ impl Driver<'_> {
             self.lab.count("refused: a node to be removed has volumes");
         }
 
+        let ledger = self.ledger_on(&node);
         self.master().succeed(&format!("drain {node} --move-volumes"));
+        if let Some((start, committed)) = ledger {
+            self.expect_ledger(self.master(), Some(&start), committed, "a drain");
+        }
         for claim in self.claims_on(&node) {
             self.expect_last_write(claim, "a drain");
         }
@@ -272,6 +281,7 @@ impl Driver<'_> {
 
     /// An older copy of a node's disk boots while the node's `up` is stopped.
     pub(super) fn clone_node(&mut self) {
+        self.uninstall_ledger();
         self.repair_bucket();
         self.set_clock(0);
         let index = self.write_on_expendable(DATABASE, false);
