@@ -252,6 +252,19 @@ ALL = (
         guards_data=True,
     ),
     Suite(
+        "helm-database",
+        "PostgreSQL on two claims, installed by Helm, comes back by `rewind` and by a restore",
+        packages="postgresql",
+        paths=(
+            *BACKUP,
+            *VOLUMES,
+            *crates("cli/ctl/src/rewind/", "clients/user-client/src/rewind/"),
+            "tests/cluster/machines/helm_database/",
+        ),
+        minutes=1.5,
+        guards_data=True,
+    ),
+    Suite(
         "damaged-files",
         "a start for each file of a master and a node, emptied and truncated",
         paths=("store/base/", "tests/cluster/machines/files.rs"),

@@ -8,6 +8,7 @@ mod failover;
 mod federation;
 mod files;
 mod half_failures;
+mod helm_database;
 mod ipv6;
 mod jepsen;
 mod join;

@@ -1,0 +1,3 @@
+image: postgres:test
+# Another value rolls the pod.
+round: 0
