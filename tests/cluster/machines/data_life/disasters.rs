@@ -346,7 +346,7 @@ impl<'lab> Driver<'lab> {
     }
 
     /// Loses the machine of a claim whose pod also has a cache that is left out of the backups.
-    pub(super) fn lose_machine(&mut self, claim: Claim) {
+    pub(super) fn lose_machine(&mut self, claim: Claim, by_removal: bool) {
         self.repair_bucket();
         let index = self.write_on_expendable(claim, true);
         if self.model.promised(claim, None).is_none() {
@@ -367,12 +367,18 @@ impl<'lab> Driver<'lab> {
         self.master().succeed(&format!("node remove {node} --force"));
         start_pod(self.master(), &[claim, cache]);
 
-        if let Err(output) = self.master().run(&format!("volume recover --node {node} --yes")) {
+        let refusal = if by_removal && self.features.rewinds_files {
+            let output = self.master().succeed(&format!("node remove {node}"));
+            output.lines().find(|line| line.contains("no backup is known")).map(str::to_owned)
+        } else {
+            self.master().run(&format!("volume recover --node {node} --yes")).err()
+        };
+        if let Some(output) = refusal {
             let cause = last_line(&output);
             promises.retain(|claim, promise| {
                 promise.is_some() || !cause.contains(&format!("{claim:?}"))
             });
-            assert!(promises.len() < lost.len(), "restore: `volume recover` fails: {cause}");
+            assert!(promises.len() < lost.len(), "restore: the recovery fails: {cause}");
             self.lab.count("refused: a lost volume was stated to be unsaved");
         }
         let found = self.compare_volumes(&self.machines, &promises, "a lost machine");

@@ -4,7 +4,7 @@
 //! [`super::backups`], [`super::moments`], [`super::ledger`], [`super::damage`] and
 //! [`super::disasters`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -37,6 +37,8 @@ pub(super) struct Driver<'lab> {
     pub(super) clock: Option<i64>,
     /// The last change of claims, images, machines or settings.
     pub(super) changed: Timestamp,
+    /// The namespaces that were deleted at least once.
+    pub(super) deleted_namespaces: BTreeSet<&'static str>,
     pub(super) features: Features,
     last_stamp: Stamp,
 }
@@ -46,6 +48,7 @@ pub(super) struct Features {
     /// Release 0.2.0 has no `--backup-url`, and its commands need the flags of the place.
     pub(super) is_legacy: bool,
     /// Whether `rewind` restores files from the backups. Before, only `volume restore` did.
+    /// Since then, `node remove` also recovers volumes.
     pub(super) rewinds_files: bool,
     has_keep: bool,
 }
@@ -105,6 +108,7 @@ impl<'lab> Driver<'lab> {
             place: Place::default(),
             former: None,
             ledger: None,
+            deleted_namespaces: BTreeSet::new(),
             clock: None,
             changed: Timestamp::now(),
             features,
@@ -164,7 +168,7 @@ impl<'lab> Driver<'lab> {
             Step::Restart { flags, crash } => self.restart(flags, crash),
             Step::SetClock { offset_seconds } => self.step_clock(offset_seconds),
             Step::BreakBucket => self.break_bucket(),
-            Step::LoseMachine(claim) => self.lose_machine(claim),
+            Step::LoseMachine { claim, by_removal } => self.lose_machine(claim, by_removal),
             Step::LoseAll(disaster) => self.lose_all(disaster, is_last),
         }
     }

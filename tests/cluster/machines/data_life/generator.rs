@@ -117,7 +117,11 @@ pub(super) enum Step {
         offset_seconds: i64,
     },
     BreakBucket,
-    LoseMachine(Claim),
+    LoseMachine {
+        claim: Claim,
+        /// Whether `node remove` brings its volumes back, or the former `volume recover`.
+        by_removal: bool,
+    },
     LoseAll(Disaster),
 }
 
@@ -254,7 +258,7 @@ fn draw_step(random: &mut StdRng, shape: Shape) -> Step {
         98..100 => Step::LoseAll(Disaster::Plain),
         100..112 => Step::Move(claim),
         112..120 => Step::Drain { claim, remove: coin },
-        _ => Step::LoseMachine(claim),
+        _ => Step::LoseMachine { claim, by_removal: coin },
     }
 }
 

@@ -85,6 +85,9 @@ impl Driver<'_> {
         if self.features.rewinds_files {
             words = format!("rewind pvc/{} --to {time} --yes --wait", claim.args());
             words.extend(from.map(|place| format!(" --from {}", self.lab.url(place))));
+            if self.deleted_namespaces.contains(claim.namespace) {
+                words += " --same-team";
+            }
         }
         let after =
             if from.is_some() { "a restore from a former place" } else { "a restore by time" };

@@ -28,9 +28,14 @@ impl Status {
     }
 
     fn warns_of(&self, subject: &str) -> bool {
-        // The lab's folders share a file system, but are not lost together.
-        self.lines(subject)
-            .any(|line| !line.trim_start().starts_with("ok") && !line.contains("is on the disk of"))
+        // The lab's folders share a file system, but are not lost together. And the loss of earlier
+        // moments excuses no loss of the present one.
+        let is_harmless = |line: &str| {
+            line.trim_start().starts_with("ok")
+                || line.contains("is on the disk of")
+                || line.contains("no earlier moment")
+        };
+        !self.lines(subject).all(is_harmless)
     }
 
     pub(super) fn timeline(&self) -> Option<&str> {

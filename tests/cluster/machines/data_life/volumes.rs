@@ -137,6 +137,7 @@ impl Driver<'_> {
             claims.retain(|claim| claim.namespace == namespace);
             images.extend(self.model.images.extract_if(.., |_, owner| *owner == namespace));
             self.master().succeed(&format!("delete namespace {namespace}"));
+            self.deleted_namespaces.insert(namespace);
         } else {
             self.master().succeed(&format!("delete pvc {}", claim.args()));
         }
