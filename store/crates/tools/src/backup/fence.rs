@@ -229,7 +229,7 @@ impl Fence {
         self.held.lock().claim.epoch
     }
 
-    async fn check(&self) -> Result<(), Error> {
+    pub(super) async fn check(&self) -> Result<(), Error> {
         let _turn = self.turn.lock().await;
         self.check_in_turn().await
     }

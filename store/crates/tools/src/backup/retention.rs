@@ -67,6 +67,9 @@ async fn pass(writer: &Writer<'_>, refusal: &mut Option<Refusal>) -> Result<(), 
 
     let newest = catalog.newest_restorable().map(|(_, newest)| newest.entry);
     if before.saved.map(|saved| saved.entry) > newest {
+        // If the claim is gone too, the next writer begins anew.
+        writer.fence.check().await?;
+
         // Unless the writer has started again meanwhile.
         if monitor.status().gaps == before.gaps {
             writer.start_again(&catalog.problems().join("; "));
