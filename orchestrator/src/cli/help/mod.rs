@@ -67,7 +67,8 @@ Examples:
   orchestrator snapshot save
   orchestrator snapshot ls
   orchestrator snapshot verify
-  orchestrator snapshot restore s3://backups/shop --time 10m";
+
+To go back, use `rewind` while the cluster runs, or `up --restore-from` when no machine is left.";
 
 pub(super) const AFTER_VOLUME_BACKUPS: &str = "\
 Examples:
