@@ -214,14 +214,17 @@ impl Mover {
                 .is_some_and(|status| !status.phase.is_final() && !status.transfers.is_empty())
         };
         let first = if has_begun(volume) { None } else { group.iter().find(|it| has_begun(it)) };
-        if let Some(it) = taken.find(|it| group.iter().any(|member| member.name == it.volume)) {
+        if pause.is_some_and(|end| end > Instant::now()) {
+            // The status already says why the last attempt has ended.
+            volume.answer().map(|status| status.message.clone())
+        } else if let Some(it) =
+            taken.find(|it| group.iter().any(|member| member.name == it.volume))
+        {
             Some(format!("another request is working on {}", it.volume))
         } else if let Some(first) = first {
             Some(format!("another request is working on {}", first.name))
         } else if active.iter().filter(|it| it.phase != Phase::Blocked).count() >= ACTIVE_MAX {
             Some(format!("{ACTIVE_MAX} other requests are being carried out"))
-        } else if pause.is_some_and(|end| end > Instant::now()) {
-            Some("an attempt has failed".to_owned())
         } else {
             None
         }

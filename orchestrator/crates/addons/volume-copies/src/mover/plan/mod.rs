@@ -366,8 +366,7 @@ fn begin(facts: &Facts, request: &Request) -> Step {
     }
 
     let Some(why) = &facts.queued else { return Step::Run(Task::Prepare) };
-    // The cause of a failed attempt is worth more to a reader.
-    if !status.message.is_empty() {
+    if status.message == *why {
         return Step::Wait;
     }
     let status = Some(Status { message: why.clone(), ..status });
