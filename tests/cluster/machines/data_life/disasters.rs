@@ -368,7 +368,7 @@ impl<'lab> Driver<'lab> {
         start_pod(self.master(), &[claim, cache]);
 
         let refusal = if by_removal && self.features.rewinds_files {
-            let output = self.master().succeed(&format!("node remove {node}"));
+            let output = self.master().succeed(&format!("node remove {node} --yes"));
             output.lines().find(|line| line.contains("no backup is known")).map(str::to_owned)
         } else {
             self.master().run(&format!("volume recover --node {node} --yes")).err()

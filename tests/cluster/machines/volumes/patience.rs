@@ -106,6 +106,9 @@ fn a_removed_machines_volume_waits_for_room_and_for_its_bucket_and_keeps_its_pro
     lost.power_off();
     let removal = run(&mut master.orchestrator_command(&["node", "remove", lost.name()]));
     assert_has(&removal, "what was written since");
+    assert_has(&removal, "node remove master-2 --yes");
+    assert!(!cluster.kubectl("get pv -o yaml").contains("volume-request"), "nobody has agreed");
+    run(&mut master.orchestrator_command(&["node", "remove", lost.name(), "--yes"]));
     await_status(master, "it needs 40 MiB of disk space, and node small has only");
     a_restore_waits_and_takes_no_removed_masters_name(&cluster, &world, &reach);
 

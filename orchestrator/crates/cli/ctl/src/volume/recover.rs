@@ -61,7 +61,7 @@ impl Args {
 
         let lost = LostVolumes::show(client, lost, at).await?;
         let left = lost.describe_unsaved();
-        let LostVolumes { saved, unsaved } = lost;
+        let LostVolumes { saved, unsaved, .. } = lost;
 
         let is_possible = !saved.is_empty() && (self.claim.is_none() || unsaved.is_empty());
         ensure!(is_possible, "nothing was changed: no backup is known of {left}");
@@ -114,11 +114,14 @@ pub struct LostVolumes {
     /// Those with a backup, and those that may start empty.
     saved: Vec<Claimed>,
     unsaved: Vec<Claimed>,
+    /// Whether the user has given up what was written after the backups.
+    is_given_up: bool,
 }
 
 impl LostVolumes {
-    /// Prints what the volumes of `node` lose. On a terminal it fails unless the user agrees.
-    pub async fn of_node(client: &Client, node: &str) -> Result<Self> {
+    /// Prints what the volumes of `node` lose. Without `yes`, it asks on a terminal, and fails if
+    /// the user declines.
+    pub async fn of_node(client: &Client, node: &str, yes: bool) -> Result<Self> {
         let mut all = Claimed::all(client).await?;
         all.retain(|one| one.volume.node() == node && one.is_bound());
         if all.is_empty() {
@@ -126,12 +129,13 @@ impl LostVolumes {
         }
 
         let lost = Self::show(client, all, None).await?;
-        if !lost.saved.is_empty() && std::io::stdin().is_terminal() {
+        let asks = !yes && !lost.saved.is_empty() && std::io::stdin().is_terminal();
+        if asks {
             let question = format!("Is {node} off, and shall its claims start from these backups?");
             let hint = "--abandon-volumes removes the machine and leaves its claims bound to it";
             ensure!(confirm(&question)?, "nothing was changed; {hint}");
         }
-        Ok(lost)
+        Ok(Self { is_given_up: yes || asks, ..lost })
     }
 
     async fn show(client: &Client, all: Vec<Claimed>, at: Option<Timestamp>) -> Result<Self> {
@@ -156,8 +160,15 @@ impl LostVolumes {
     }
 
     /// Has the masters restore the volumes on other nodes, unless their own returns with the files.
-    /// The files on its disk are never touched.
-    pub async fn recover(&self, client: &Client) -> Result<()> {
+    /// The files on its disk are never touched. Without the user's consent it only says how.
+    pub async fn recover(&self, client: &Client, node: &str) -> Result<()> {
+        if !self.is_given_up && !self.saved.is_empty() {
+            return Ok(print::show(&format!(
+                "Its claims wait for it. To start them from their backups, run: {}\n",
+                advice::command!("node remove {} --yes", node)
+            ))?);
+        }
+
         for one in &self.saved {
             let from = one.volume.node().to_owned();
             let request =

@@ -61,12 +61,15 @@ pub struct Remove {
     /// How long its pods may take to be evicted, within their disruption budgets
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = below_a_day)]
     timeout: Duration,
-    /// Do not drain it first, and abandon its volumes
+    /// Do not drain it first. Without --yes, abandon its volumes
     #[arg(long)]
     force: bool,
     /// Leave its claims bound to it, and neither move nor recover them. The files stay on its disk
     #[arg(long)]
     abandon_volumes: bool,
+    /// Start the claims of a dead machine from their last backups, without asking
+    #[arg(short, long, conflicts_with = "abandon_volumes")]
+    yes: bool,
 }
 
 /// Runs one command.
@@ -235,12 +238,10 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
     let is_dead = member.is_some_and(|member| cluster.unreachable.contains(&member.id));
     let is_live = !is_dead && node.as_ref().is_some_and(is_ready);
     let drain = Drain::new(&cluster.api, name, Filter::PERMISSIVE);
-    let mut lost = LostVolumes::default();
     if is_live {
         vacate(&drain, args).await?;
-    } else if !args.force && !args.abandon_volumes {
-        lost = LostVolumes::of_node(&cluster.api, name).await?;
     }
+    let lost = lost_volumes(&cluster.api, args).await?;
     let left = drain.left_behind().await;
 
     if let Some(member) = member {
@@ -255,7 +256,7 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
     retire::delete_node(&cluster.api, name).await?;
 
     writeln!(out, "Removed {name}. {}", retire::advice(name, &left, is_live, was_master))?;
-    lost.recover(&cluster.api).await?;
+    lost.recover(&cluster.api, name).await?;
     if was_master {
         writeln!(
             out,
@@ -270,6 +271,14 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
         writeln!(out, "warning: {TWO_MASTERS}")?;
     }
     Ok(())
+}
+
+/// The volumes that are still on the machine, unless the user leaves them bound to it.
+async fn lost_volumes(api: &Client, args: &Remove) -> anyhow::Result<LostVolumes> {
+    if args.abandon_volumes || (args.force && !args.yes) {
+        return Ok(LostVolumes::default());
+    }
+    LostVolumes::of_node(api, &args.name, args.yes).await
 }
 
 /// Drains a running machine, unless its volumes forbid the removal.
