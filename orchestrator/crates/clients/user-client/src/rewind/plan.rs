@@ -253,11 +253,14 @@ impl Surroundings<'_> {
         })
     }
 
-    /// A password must fit the files of a database, and those do not go back. So the earlier one
-    /// returns only if the Secret was lost, and its operator has generated another.
+    /// A password must fit the files of a database, and those seldom go back. So the earlier one
+    /// returns only with them, or if the Secret was lost and its operator has generated another.
     fn generated_secret(&self, past: &Object, live: &Object) -> Option<Decision> {
         if past.same_at(live, "/data") {
             return None;
+        }
+        if self.contents.with_volumes {
+            return Some(Ok(Action::Update));
         }
 
         let [earlier_owner, owner] =

@@ -145,6 +145,19 @@ fn a_backup_beside_later_files_gets_a_warning() {
 }
 
 #[test]
+fn a_rotated_password_goes_back_with_the_files() {
+    for (with_volumes, expected) in [(false, "Leave key"), (true, "Update key")] {
+        let [past, live] = ["old", "new"].map(|password| {
+            let mut secret = owned_by("Database", "db", true);
+            secret["data"] = json!({"password": password});
+            secret
+        });
+        let contents = Contents { with_volumes, ..shop([versions("Secret", "key", past, live)]) };
+        assert_eq!(summary(&contents), expected);
+    }
+}
+
+#[test]
 fn the_next_rewind_releases_a_pod_that_was_left_stopped() {
     let mut contents = database("kept", "kept");
     contents.objects[0].live.as_mut().expect("it exists").add_finalizer(HOLD);
