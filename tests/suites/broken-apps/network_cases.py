@@ -31,7 +31,6 @@ SERVICES = [
         [deployment(), service(app=Fix("website", "web"))],
         ask="service/web",
         facts=[absent("app.{1,4}website")],
-        paste=True,
     ),
     Case(
         "service-port-name-unknown",
@@ -109,7 +108,6 @@ SOCKETS = [
         check=Visit(path="/index.html"),
         failure="502",
         facts=["backend-protocol|(speak|expect|serve)s? (TLS|HTTPS)"],
-        paste=True,
     ),
 ]
 
