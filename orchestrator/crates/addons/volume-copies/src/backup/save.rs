@@ -139,7 +139,10 @@ impl Backups {
         let (_, nodes) = self.running.as_ref().context("`up` is stopped")?;
         let mut pause = Duration::ZERO;
         for volume in set {
-            pause = pause.max(volume.pause.clone().map_err(anyhow::Error::msg)?);
+            match &volume.pause {
+                Ok(allowed) => pause = pause.max(*allowed),
+                Err(why) => bail!("claim {}: {why}", volume.title()),
+            }
         }
 
         let node = &set[0].node;
