@@ -181,7 +181,7 @@ impl<'a> Claims<'a> {
         let time = self.last_backup(claim);
         let is_lost = self.is_lost(claim);
         let is_wanted = match &claim.data {
-            _ if !is_lost => is_asked || self.awaits_backup(claim),
+            _ if !is_lost => is_asked || self.is_unfilled(claim),
             // A volume shows its backup only a moment later, so the user may know of one more.
             Some(Data::Trash(_)) => {
                 (is_asked || (uses_backups && time.is_some())) && self.check_backups(past).is_ok()
@@ -294,7 +294,7 @@ impl<'a> Claims<'a> {
     }
 
     /// Whether an earlier rewind has created the claim, and its backup has not arrived.
-    fn awaits_backup(&self, claim: &Versions) -> bool {
+    fn is_unfilled(&self, claim: &Versions) -> bool {
         let Some((past, live)) = claim.past.as_ref().zip(claim.live.as_ref()) else { return false };
         let volume = self.volume(live).and_then(|volume| volume.live.as_ref());
         is_restored_from(live, past)
