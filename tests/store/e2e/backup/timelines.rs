@@ -227,3 +227,25 @@ fn a_single_member_supersedes_an_unclaimed_timeline() {
     Client::of(&site.start("next", "")).save("k", "next");
     assert_eq!(value(&site, ""), "next");
 }
+
+/// Goal: a timeline whose claim has only the fields of release 0.3 is continued without a gap.
+#[test]
+fn a_timeline_of_release_0_3_is_continued() {
+    let site = Site::new();
+    let mut server = site.start("data", "");
+    let client = Client::of(&server);
+    client.wait_for_metric("saved_revision", 1.0);
+    client.save("k", "old");
+    server.process.stop();
+    for (path, content) in contents(&site.folder().join(&site.timelines()[0]).join("writers")) {
+        let mut claim: Value = serde_json::from_slice(&content).expect("JSON");
+        for field in ["silence_max", "last_urgent", "owner"] {
+            claim.as_object_mut().and_then(|it| it.remove(field)).expect(field);
+        }
+        std::fs::write(path, claim.to_string()).expect("the folder is ours");
+    }
+
+    server.restart();
+    let revision = client.save("k", "new");
+    assert_eq!(site.windows(), [(1, revision)]);
+}
