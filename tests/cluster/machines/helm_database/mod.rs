@@ -147,7 +147,8 @@ impl<'a> Release<'a> {
     fn rewind(&self, backup: &Backup) {
         let time = backup.time.to_string();
         let args = ["rewind", "--release", "db", "--to", &time, "--volumes", "--wait", "--yes"];
-        run(&mut self.master.orchestrator_command(&args));
+        let kubeconfig = self.master.data_dir().with_file_name("kubeconfig");
+        run(self.master.orchestrator_command(&args).arg("--kubeconfig").arg(kubeconfig));
 
         // `--wait` has promised that the release works.
         self.database().sh("pg_isready");
