@@ -20,8 +20,8 @@ use crate::volumes::postgres::create_claim;
 /// store's bookkeeping and a listing for each may fall into it.
 const IDLE: Duration = Duration::from_secs(31);
 const PAID_MAX: usize = 4;
-/// Two million a month are 24.
-const READS_MAX: usize = 36;
+/// The ticks and the store's probes make about 27, and a write is preceded by a few.
+const READS_MAX: usize = 50;
 
 #[test]
 #[ignore = "suite disaster"]
@@ -67,6 +67,9 @@ fn three_idle_masters_are_quiet_and_a_locked_bucket_is_ordinary() {
     let overwrites = requests.iter().filter(|it| it.kind == "PUT" && it.status == 403);
     let overwrites: Vec<_> = overwrites.map(|request| &request.key).collect();
     assert!(overwrites.is_empty(), "{overwrites:#?}");
+
+    let mut listings = requests.iter().filter(|it| it.kind == "LIST" && it.key.contains("/data/"));
+    assert!(listings.all(|it| it.key.ends_with("/data/")), "the packs are listed folder by folder");
 }
 
 /// Waits until the work of the start has ended, and counts the requests of the time after it.
