@@ -138,8 +138,8 @@ fn a_backup_that_fails_shows_in_status_and_metrics_and_catches_up() {
             text(&status).contains(expected).then_some(status)
         })
     };
-    let status = await_status("at most 5s behind");
-    assert!(status.status.success(), "{}", text(&status));
+    // The backup may be ready before the API server has made its roles.
+    eventually("all is well", || await_status("at most 5s behind").status.success().then_some(()));
 
     point_at(Path::new("/dev/null"));
     let revision = set_state(&cluster, "during the outage");
