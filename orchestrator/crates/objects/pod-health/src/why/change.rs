@@ -38,7 +38,8 @@ pub struct Write {
 pub struct Change(Vec<Write>);
 
 impl Write {
-    /// `None` for the writes of the cluster's own components, which follow those of users.
+    /// `None` for the writes of the cluster's own components, which follow those of users, and for
+    /// those that are not to be undone.
     pub fn of(resource: &str, name: &str, item: &Value) -> Option<Self> {
         let user = text(&item["user"]);
         let is_component = match user.strip_prefix("system:serviceaccount:") {
@@ -47,7 +48,9 @@ impl Write {
         };
         // Whatever else an object names is better there than not.
         let is_harmless = item["type"] == "ADDED" && resource != "networkpolicy";
-        if is_component || is_harmless {
+        // A rewind of a claim that still exists would not undo the edit, but replace its files.
+        let is_edit_of_claim = resource == "persistentvolumeclaim" && !is_deletion(item);
+        if is_component || is_harmless || is_edit_of_claim {
             return None;
         }
 
@@ -68,7 +71,7 @@ impl Write {
         let object = format!("{}/{}", self.resource, self.name);
         match text(&self.item["type"]) {
             "ADDED" => vec![format!("{object} was created.")],
-            "DELETED" => vec![format!("{object} was deleted.")],
+            _ if is_deletion(&self.item) => vec![format!("{object} was deleted.")],
             _ => {
                 let fields = items(&self.item["changes"]).iter();
                 fields.map(|field| format!("{object}: {}.", describe(field))).collect()
@@ -142,6 +145,12 @@ pub fn author(item: &Value) -> String {
     }
 }
 
+/// The deletion of an object with finalizers only marks it.
+fn is_deletion(item: &Value) -> bool {
+    let mut fields = items(&item["changes"]).iter();
+    item["type"] == "DELETED" || fields.any(|field| field["path"] == "metadata.deletionTimestamp")
+}
+
 /// `spec.replicas was 1, and became 3`.
 fn describe(field: &Value) -> String {
     let path = text(&field["path"]);
@@ -196,6 +205,18 @@ mod tests {
         let ages: Vec<Vec<i64>> = changes.iter().map(ages).collect();
         assert_eq!(ages, [vec![5], vec![9], vec![10], vec![61, 60]]);
         assert_eq!(changes[3].before().to_string(), "1969-12-31T23:58:58.999999Z");
+    }
+
+    #[test]
+    fn a_claim_is_a_suspect_only_for_its_deletion() {
+        let lines = |path: &str| {
+            let changes = json!([{"path": path, "new": "x"}]);
+            let item = json!({"type": "MODIFIED", "time": NOW.to_string(), "user": "jane", "changes": changes});
+            Write::of("persistentvolumeclaim", "data", &item).map(|write| write.lines().concat())
+        };
+        assert_eq!(lines("spec.resources.requests.storage"), None);
+        let deleted = lines("metadata.deletionTimestamp");
+        assert_eq!(deleted.as_deref(), Some("persistentvolumeclaim/data was deleted."));
     }
 
     #[test]
