@@ -104,7 +104,8 @@ fn a_bad_upgrade_is_undone_and_helm_goes_on(db: &Database) {
 
 fn claims_that_were_made_anew_get_their_files_from_the_trash(db: &Database) {
     let cluster = &db.cluster;
-    let rewind = format!("rewind --to {} -y", now(cluster));
+    let then = now(cluster);
+    let rewind = format!("rewind --to {then} -y");
     cluster.kubectl("delete pvc --all --wait=false");
     cluster.kubectl("delete pod db-0");
     db.write("newer");
@@ -113,6 +114,8 @@ fn claims_that_were_made_anew_get_their_files_from_the_trash(db: &Database) {
     assert_has(&ours(cluster, &rewind, 0), &["replace persistentvolumeclaim/data-db-0"]);
     db.expect("later");
     assert_has(&ours(cluster, &rewind, 0), &["Nothing in default differs"]);
+    let by_name = ours(cluster, &format!("rewind pvc/data-db-0 --to {then} -y"), 0);
+    assert_has(&by_name, &["keep their present files"]);
 
     ours(cluster, &format!("rewind --to {before} -y"), 0);
     db.expect("newer");

@@ -27,6 +27,9 @@ use serde_json::Value;
 
 pub use self::facts::{Facts, Warnings, event_uid, last_seen};
 
+/// The finalizer by which `rewind` keeps a pod stopped while it replaces the pod's claim.
+pub const REWIND_FINALIZER: &str = "orchestrator.local/rewind";
+
 /// The most items that a sentence lists.
 const LISTED_MAX: usize = 5;
 

@@ -27,6 +27,8 @@ use crate::rewind::workloads::has_ended;
 
 /// Begins the name of a PersistentVolume that is made to be filled from a backup.
 pub const RESTORED_VOLUME: &str = "pvc-restored-";
+/// The time that a rewind went back to, on a claim that it has given its undeleted files.
+pub(crate) const REWOUND_TO: &str = "orchestrator.local/rewound-to";
 /// As in `api::volume_requests`, which the dashboard is built without.
 pub(crate) const LAST_BACKUP: &str = "orchestrator.local/last-backup";
 pub(crate) const BACKUP_ENABLED: &str = "orchestrator.local/backup";
@@ -153,7 +155,9 @@ impl<'a> Claims<'a> {
 
     /// The new source of each claim of a group. `None` keeps the one that it has.
     fn sources(&self, group: &[&Versions]) -> Vec<Option<Data>> {
-        let is_undeleted = |claim: &Versions| self.is_lost(claim) && claim.data.is_some();
+        let is_undeleted = |claim: &Versions| {
+            (self.is_lost(claim) && claim.data.is_some()) || self.was_undeleted(claim)
+        };
         let is_asked = self.contents.with_volumes
             || group.iter().any(|claim| claim.part == Part::Named && !is_undeleted(claim));
         let needs_backup = |claim: &&Versions| {
@@ -291,6 +295,13 @@ impl<'a> Claims<'a> {
             && live.get("/spec/dataSourceRef").is_none()
             && (live.text(VOLUME_NAME).is_none() || live.annotation(BOUND_BY_CONTROLLER).is_some())
             && volume.is_none_or(|volume| volume.annotation(REQUEST_STATUS).is_none())
+    }
+
+    /// Whether a rewind to the same time has brought the claim back. Repeating that one must not
+    /// replace the files by an older backup.
+    fn was_undeleted(&self, claim: &Versions) -> bool {
+        let time = claim.live.as_ref().and_then(|live| live.annotation(REWOUND_TO));
+        time == Some(&self.contents.at.to_string())
     }
 
     /// Whether an earlier rewind has created the claim, and its backup has not arrived.

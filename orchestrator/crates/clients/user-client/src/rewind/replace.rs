@@ -21,7 +21,7 @@ use crate::rewind::{steps, text};
 use crate::{Client, Error, JSON, escape};
 
 /// The finalizer of a pod whose claim is being replaced.
-pub(crate) const HOLD: &str = "orchestrator.local/rewind";
+pub(crate) const HOLD: &str = pod_health::REWIND_FINALIZER;
 /// How long the cluster may take for a step, beyond the grace period of pods.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(250);

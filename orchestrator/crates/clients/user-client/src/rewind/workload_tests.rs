@@ -8,7 +8,9 @@ use object_model::storage::{
 };
 use serde_json::{Value, json};
 
-use crate::rewind::claims::{BACKUP_ENABLED, LAST_BACKUP, REQUEST_STATUS, choose_sources};
+use crate::rewind::claims::{
+    BACKUP_ENABLED, LAST_BACKUP, REQUEST_STATUS, REWOUND_TO, choose_sources,
+};
 use crate::rewind::past::{Contents, Data, Versions};
 use crate::rewind::releases::{Change, Operation, is_applied, operation};
 use crate::rewind::replace::HOLD;
@@ -46,6 +48,10 @@ fn claim(name: &str, story: &str) -> Vec<Versions> {
         Some("waiting") => object("new", &format!("pvc-restored-{name}-1")),
         _ => object(name, name),
     };
+    if has("undeleted") {
+        live["spec"]["dataSourceRef"] = json!({"name": name});
+        live["metadata"]["annotations"][REWOUND_TO] = Timestamp::default().to_string().into();
+    }
     if has("cloned") {
         live["spec"]["dataSource"] = json!({"name": "snapshot"});
     }
@@ -93,6 +99,8 @@ fn lost_claims_always_return_and_existing_ones_only_if_asked() {
         ("kept named", "kept", false, "Restore data*, Restore log*"),
         ("kept", "kept excluded", true, "Restore data*, Leave log"),
         ("deleted trash named", "kept", false, "Create data"),
+        ("remade undeleted named", "kept", false, ""),
+        ("remade undeleted named", "kept", true, "Restore data*, Restore log*"),
         ("deleted named", "kept", false, "Create data*, Restore log*"),
         ("deleted", "kept", false, "Create data*"),
         ("deleted trash", "deleted trash", false, "Create data, Create log"),

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use object_model::Object;
 use serde_json::{Value, json};
 
-use crate::rewind::claims::restored_volume_prefix;
+use crate::rewind::claims::{REWOUND_TO, restored_volume_prefix};
 use crate::rewind::past::{CRD, Contents, Data, Versions};
 use crate::rewind::plan::{has_cluster_ip, node_ports};
 use crate::rewind::retained::{Retained, VOLUME_NAME};
@@ -267,6 +267,9 @@ impl<'a> Writer<'a> {
         }
 
         let Versions { resource, namespace, data, .. } = step.versions;
+        if matches!(data, Some(Data::Trash(_) | Data::Retained(_))) {
+            desired.set_annotation(REWOUND_TO, &self.contents.at.to_string());
+        }
         match (data, &step.versions.past) {
             (Some(Data::Trash(files)), _) if files.is_of_earlier_namespace() => {
                 self.hand_over(files, namespace).await?;

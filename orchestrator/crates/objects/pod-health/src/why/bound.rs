@@ -13,7 +13,7 @@ use crate::facts::Warning;
 use crate::messages::kubelet::{MissingObject, Topic, missing_key};
 use crate::rules::Cause;
 use crate::volume::{remedy_if_lost, remedy_if_stranded};
-use crate::{Facts, field, list, namespace, text};
+use crate::{Facts, REWIND_FINALIZER, field, list, namespace, text};
 
 pub(super) fn finding(
     pod: &Object,
@@ -92,6 +92,12 @@ pub(super) fn finding(
 
 /// For an object that is being deleted.
 pub(super) fn finalizers(object: &Object) -> Finding {
+    // Without this finalizer, a StatefulSet would start the pod on an empty claim.
+    if object.has_finalizer(REWIND_FINALIZER) {
+        let remedy = "If that rewind was interrupted, repeat it with the time that it printed.";
+        return Finding::new("A rewind keeps it stopped until its claim is back.", remedy);
+    }
+
     let cause = format!("It has finalizers: {}.", list(object.finalizers()));
     let remove = replace(object, "/metadata/finalizers", &json!([]));
     let skip = format!("If they are gone for good, skip their clean-up: {remove}");

@@ -194,6 +194,8 @@ fn a_dead_node_outweighs_the_pods_status() {
     pod.set("/metadata/deletionTimestamp", "2026-01-01T00:00:00Z");
     pod.add_finalizer("example.com/keep");
     says(&pod, &facts, "orchestrator delete node a\n\nIt has finalizers: example.com/keep.");
+    pod.add_finalizer(crate::REWIND_FINALIZER);
+    says(&pod, &facts, "If that rewind was interrupted, repeat it");
 }
 
 #[test]
