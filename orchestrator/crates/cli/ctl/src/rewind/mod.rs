@@ -138,6 +138,12 @@ impl Args {
             // The last line must not be an all-clear.
             ensure!(has_succeeded, "the rewind is incomplete: some of its writes have failed");
         }
+
+        // Whoever asks for files, or for a working application, must not be told that all is done.
+        let is_asked = |step: &Step<'_>| self.wait || self.volumes || step.is_named();
+        if let Some(step) = steps.iter().find(|step| step.lacks_files() && is_asked(step)) {
+            bail!("the rewind is incomplete: {} lacks its earlier files; see the plan", step.name);
+        }
         Ok(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 

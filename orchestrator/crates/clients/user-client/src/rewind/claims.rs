@@ -225,14 +225,22 @@ impl<'a> Claims<'a> {
     fn check_backups(&self, past: &Object) -> Result<(), Left> {
         match self.volume(past).and_then(|volume| volume.past.as_ref()) {
             None => Err(Left("its files can only come from a backup", AskAdministrator)),
-            Some(volume) if !is_built_in(volume) => {
-                Err(Left("its files are gone, and only built-in volumes have backups", Inspect))
-            }
+            Some(volume) if !is_built_in(volume) => Err(Left(
+                "its earlier files have no backup, since its volume is not built in",
+                Inspect,
+            )),
             Some(_) if !self.contents.can_restore => {
                 Err(Left("its files can only come from a backup", CommandLine))
             }
             Some(_) => Ok(()),
         }
+    }
+
+    /// Whether any claim gets the files of a backup.
+    pub(crate) fn restores_any(&self) -> bool {
+        self.contents.objects.iter().any(|claim| {
+            matches!(claim.data, Some(Data::Backup(_))) && matches!(self.decide(claim), Some(Ok(_)))
+        })
     }
 
     /// Decides on a claim that existed at the earlier time; `None` if it stays as it is.

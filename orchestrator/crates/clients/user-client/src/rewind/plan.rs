@@ -259,7 +259,7 @@ impl Surroundings<'_> {
         if past.same_at(live, "/data") {
             return None;
         }
-        if self.contents.with_volumes {
+        if self.contents.with_volumes && self.claims.restores_any() {
             return Some(Ok(Action::Update));
         }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::rewind::images::{GONE, Images};
 use crate::rewind::past::{Contents, Data, Versions};
 use crate::rewind::retained::VOLUME_NAME;
-use crate::rewind::scope::Scope;
+use crate::rewind::scope::{Part, Scope};
 use crate::rewind::trash::unbind;
 use crate::{LAST_APPLIED, mask_secret, to_yaml};
 
@@ -189,6 +189,11 @@ impl<'a> Step<'a> {
         }
     }
 
+    /// Whether the user has named this very object.
+    pub fn is_named(&self) -> bool {
+        self.versions.part == Part::Named
+    }
+
     pub fn is_write(&self) -> bool {
         self.action != Action::Leave
     }
@@ -198,6 +203,16 @@ impl<'a> Step<'a> {
     /// that its pods wait.
     pub fn needs_backup(&self) -> bool {
         self.is_write() && matches!(self.versions.data, Some(Data::Backup(_)))
+    }
+
+    /// Whether it leaves a claim without its earlier files. An existing claim that has no backups
+    /// counts only if the user has named it.
+    pub fn lacks_files(&self) -> bool {
+        let claim = self.versions;
+        let is_never_saved = matches!(claim.data, Some(Data::Lacking(Left(_, Remedy::Inspect))))
+            && !claim.is_deleted_claim()
+            && !self.is_named();
+        !self.is_write() && claim.is_claim() && claim.past.is_some() && !is_never_saved
     }
 
     /// The way out if the server finds this update invalid. `None` unless the object was created

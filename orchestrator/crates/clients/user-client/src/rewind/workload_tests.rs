@@ -17,7 +17,7 @@ use crate::rewind::replace::HOLD;
 use crate::rewind::scope::Part;
 use crate::rewind::tests::{owned_by, shop, summary, versions};
 use crate::rewind::trash::Files;
-use crate::rewind::{Baseline, records, steps};
+use crate::rewind::{Baseline, Step, records, steps};
 
 #[test]
 fn the_annotations_are_those_of_the_masters() {
@@ -145,6 +145,21 @@ fn a_claim_is_not_replaced_if_that_could_not_be_undone() {
 }
 
 #[test]
+fn a_claim_lacks_its_files_if_they_are_lost_or_a_backup_is_out_of_reach() {
+    for (data, can_restore, expected) in [
+        ("kept", true, false),
+        ("kept", false, true),
+        ("kept excluded", true, false),
+        ("kept excluded named", true, true),
+        ("deleted foreign", true, true),
+    ] {
+        let mut contents = Contents { with_volumes: true, can_restore, ..database(data, "kept") };
+        choose_sources(&mut contents);
+        assert_eq!(steps(&contents).iter().any(Step::lacks_files), expected, "{data}");
+    }
+}
+
+#[test]
 fn a_backup_beside_later_files_gets_a_warning() {
     let mut contents = database("deleted", "kept");
     choose_sources(&mut contents);
@@ -154,14 +169,20 @@ fn a_backup_beside_later_files_gets_a_warning() {
 
 #[test]
 fn a_rotated_password_goes_back_with_the_files() {
-    for (with_volumes, expected) in [(false, "Leave key"), (true, "Update key")] {
+    for (with_volumes, story, expected) in [
+        (false, "kept", "Leave key"),
+        (true, "kept", "Update key"),
+        (true, "kept foreign", "Leave key"),
+    ] {
         let [past, live] = ["old", "new"].map(|password| {
             let mut secret = owned_by("Database", "db", true);
             secret["data"] = json!({"password": password});
             secret
         });
-        let contents = Contents { with_volumes, ..shop([versions("Secret", "key", past, live)]) };
-        assert_eq!(summary(&contents), expected);
+        let mut contents = Contents { with_volumes, ..database(story, story) };
+        contents.objects.push(versions("Secret", "key", past, live));
+        let steps = with_sources(&mut contents);
+        assert!(steps.ends_with(expected), "{steps}");
     }
 }
 
