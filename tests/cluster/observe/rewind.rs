@@ -257,6 +257,32 @@ fn only_a_new_fault_fails_the_wait(cluster: &Cluster, then: &str) {
     cluster.kubectl("-n shop create deployment new --image testbox:v1 -- no-such-command");
     assert_has(&ours(cluster, &rewind, 1), &["shop does not work"]);
     cluster.kubectl("-n shop delete deployment new");
+
+    a_custom_resource_has_to_be_ready_again(cluster);
+}
+
+fn a_custom_resource_has_to_be_ready_again(cluster: &Cluster) {
+    cluster.apply(
+        "apiVersion: apiextensions.k8s.io/v1\nkind: CustomResourceDefinition\n\
+         metadata: {name: tills.shop.example}\n\
+         spec: {group: shop.example, scope: Namespaced, names: {kind: Till, plural: tills}, \
+         versions: [{name: v1, served: true, storage: true, subresources: {status: {}}, schema: \
+         {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}",
+    );
+    cluster.kubectl("wait crd/tills.shop.example --for=condition=Established");
+    cluster.apply("apiVersion: shop.example/v1\nkind: Till\nmetadata: {name: a}");
+    let report_ready = || {
+        let status = r#"{"status":{"conditions":[{"type":"Ready","status":"True"}]}}"#;
+        cluster.kubectl(&format!("patch till a --subresource status --type merge -p {status}"));
+    };
+    report_ready();
+
+    let rewind = format!("rewind till/a --to {} -y --wait --timeout 0", now(cluster));
+    cluster.kubectl("delete till a");
+    assert_has(&ours(cluster, &rewind, 1), &["has not reported it ready again"]);
+    report_ready();
+    ours(cluster, &rewind, 0);
+    cluster.kubectl("delete crd tills.shop.example");
 }
 
 fn make_mistakes(cluster: &Cluster) {

@@ -41,7 +41,7 @@ impl Health {
         {
             Self::Problems(unfinished + &findings)
         } else if answer.level == Level::Fault {
-            Self::Doubts(findings + "\nThese did not work at the earlier time either.\n")
+            Self::Doubts(findings + "\nWhat is broken did not work at the earlier time either.\n")
         } else if answer.level == Level::Doubt {
             Self::Doubts(findings)
         } else {
@@ -119,7 +119,11 @@ async fn check(
     baseline: &Baseline,
     is_last: bool,
 ) -> Result<Health> {
-    let unfinished = unfinished_rollouts(client, namespace, baseline).await?;
+    let mut unfinished = unfinished_rollouts(client, namespace, baseline).await?;
+    for object in baseline.unready(client).await? {
+        let name = print::name(object.as_value());
+        unfinished += &format!("{name}: its operator has not reported it ready again\n");
+    }
     if !unfinished.is_empty() && !is_last {
         return Ok(Health::Problems(unfinished));
     }
@@ -187,7 +191,7 @@ mod tests {
 
     #[test]
     fn only_a_new_fault_or_an_unfinished_rollout_is_a_problem() {
-        let old = "why\nThese did not work at the earlier time either.\n";
+        let old = "why\nWhat is broken did not work at the earlier time either.\n";
         for (unfinished, level, is_excused, expected) in [
             ("", Level::Note, false, Health::Clear),
             ("", Level::Doubt, false, Health::Doubts("why".into())),

@@ -1,6 +1,6 @@
-//! What did not work at the earlier time either. A rewind cannot mend that, so it does not wait for it.
+//! What worked at the earlier time. A rewind waits only for that, since it cannot mend the rest.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use object_model::Object;
@@ -12,9 +12,13 @@ use crate::rewind::past::{Contents, list};
 use crate::why::{Kinds, Level, survey};
 use crate::{Client, Error, JSON, escape};
 
-/// The kinds and names of the objects that had a fault, and of their controllers.
 #[derive(Debug, Default)]
-pub struct Baseline(BTreeSet<(String, String)>);
+pub struct Baseline {
+    /// The kinds and names of the objects that had a fault, and of their controllers.
+    faulty: BTreeSet<(String, String)>,
+    /// The names of the custom resources that were ready, by the path of their list.
+    ready: BTreeMap<String, BTreeSet<String>>,
+}
 
 impl Baseline {
     #[tasks::boxed]
@@ -28,16 +32,34 @@ impl Baseline {
         let path = format!("/api/v1/namespaces/{}/pods", escape(&contents.namespace));
         let pods = list(&client, &path, JSON, Some(at)).await?;
         let pods: Vec<Object> = pods.into_iter().filter_map(Object::from_value).collect();
-        Ok(Self::of(faulty(&survey).chain(pods.iter().filter(|pod| was_failing(pod, at)))))
+        let failing = pods.iter().filter(|pod| was_failing(pod, at));
+        Ok(Self { ready: ready_resources(contents), ..Self::of(faulty(&survey).chain(failing)) })
     }
 
     pub(crate) fn of<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Self {
-        Self(objects.into_iter().flat_map(lineage).collect())
+        Self { faulty: objects.into_iter().flat_map(lineage).collect(), ..Self::default() }
+    }
+
+    /// The custom resources that were ready then, and that their operators have not yet reported
+    /// ready again. To `why`, a status that is missing or out of date is no certain fault.
+    #[tasks::boxed]
+    pub async fn unready(&self, client: &Client) -> Result<Vec<Object>, Error> {
+        let mut unready = Vec::new();
+        for (path, names) in &self.ready {
+            let live = match list(client, path, JSON, None).await {
+                // The plan has said that their CRD stays deleted.
+                Err(error) if error.code() == Some(404) => continue,
+                live => live?,
+            };
+            let live = live.into_iter().filter_map(Object::from_value);
+            unready.extend(live.filter(|it| names.contains(it.name()) && !is_ready(it)));
+        }
+        Ok(unready)
     }
 
     /// Whether the object, or its workload, had a fault then.
     pub fn excuses(&self, object: &Object) -> bool {
-        lineage(object).iter().any(|name| self.0.contains(name))
+        lineage(object).iter().any(|name| self.faulty.contains(name))
     }
 
     /// Whether the namespace has faults now, and had each of them then.
@@ -47,6 +69,27 @@ impl Baseline {
         let mut faulty = faulty(&survey).peekable();
         Ok(!survey.is_incomplete && faulty.peek().is_some() && faulty.all(|it| self.excuses(it)))
     }
+}
+
+fn ready_resources(contents: &Contents) -> BTreeMap<String, BTreeSet<String>> {
+    let mut ready = BTreeMap::<String, BTreeSet<String>>::new();
+    for versions in &contents.objects {
+        let is_custom = versions.kind().is_empty() && versions.namespace == contents.namespace;
+        if is_custom && versions.past.as_ref().is_some_and(is_ready) {
+            let path = versions.resource.path(Some(&contents.namespace), None);
+            ready.entry(path).or_default().insert(versions.name.clone());
+        }
+    }
+    ready
+}
+
+/// Whether an operator has found the object's present spec ready.
+fn is_ready(object: &Object) -> bool {
+    object.condition("Ready").is_some_and(|ready| {
+        let seen = ready["observedGeneration"].as_i64();
+        let seen = seen.or_else(|| object.int("/status/observedGeneration"));
+        ready["status"] == "True" && seen.is_none_or(|seen| seen >= object.generation())
+    })
 }
 
 fn faulty(survey: &Survey) -> impl Iterator<Item = &Object> {
