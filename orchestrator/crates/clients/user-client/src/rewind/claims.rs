@@ -326,7 +326,7 @@ impl<'a> Claims<'a> {
         match self.volume(live).and_then(|volume| volume.live.as_ref()) {
             Some(volume) => {
                 volume.text("/spec/persistentVolumeReclaimPolicy") == Some("Retain")
-                    || (is_built_in(volume) && !self.contents.has_no_trash)
+                    || is_built_in(volume)
             }
             None if live.text(VOLUME_NAME).is_none() => true,
             // The user may not list volumes, but the trash has kept an earlier one of this class.

@@ -101,7 +101,7 @@ pub async fn read(client: &Client, request: &Request) -> Result<Contents> {
     );
 
     let client = &client.with_backups_at(at, request.from.as_deref());
-    let Source { deleted_resources, backup, has_no_trash } = Source::fetch(client, request).await?;
+    let Source { deleted_resources, backup } = Source::fetch(client, request).await?;
     let mut discovery = Discovery::fetch(client).await?;
     discovery.resources.extend(deleted_resources.iter().flatten().cloned());
     let mut contents = Contents::read(client, &discovery, name, at).await?;
@@ -112,7 +112,6 @@ pub async fn read(client: &Client, request: &Request) -> Result<Contents> {
     contents.from.clone_from(&request.from);
     contents.with_volumes = request.with_volumes;
     contents.can_restore = request.can_restore;
-    contents.has_no_trash = has_no_trash;
     // This is also what a user sees whose rights do not reach an earlier namespace of the name.
     ensure!(
         contents.objects.iter().any(|versions| versions.past.is_some()),

@@ -74,7 +74,6 @@ pub(crate) struct Source {
     /// The custom resources that were served then, and whose CRD is gone. An old server gives `None`.
     pub(crate) deleted_resources: Option<Vec<Resource>>,
     pub(crate) backup: Option<(Timestamp, String)>,
-    pub(crate) has_no_trash: bool,
 }
 
 /// The earlier and the live object of one name. At least one of the two exists.
@@ -117,8 +116,6 @@ pub struct Contents {
     pub(crate) from: Option<String>,
     pub(crate) with_volumes: bool,
     pub(crate) can_restore: bool,
-    /// The nodes delete the files of a deleted claim at once.
-    pub(crate) has_no_trash: bool,
     /// The namespace was deleted and created again, and the user has not passed `--same-team`.
     pub(crate) may_be_other_team: bool,
     pub objects: Vec<Versions>,
@@ -219,7 +216,6 @@ impl Source {
         Ok(Self {
             deleted_resources: entries.map(|entries| entries.iter().map(resource).collect()),
             backup,
-            has_no_trash: window["retentionSeconds"] == 0,
         })
     }
 }

@@ -136,7 +136,6 @@ fn a_claim_is_not_replaced_if_that_could_not_be_undone() {
 
     for mut contents in [
         with_bare_pod,
-        Contents { has_no_trash: true, ..remade() },
         Contents { may_be_other_team: true, ..remade() },
         Contents { can_restore: false, ..remade() },
     ] {
