@@ -3,8 +3,9 @@
 use serde_json::Value;
 use tests::machines::Machines;
 use tests::process::eventually;
-use tests::world::run;
+use tests::world::{run, text};
 
+use super::backups::{command, volume_of};
 use super::postgres;
 
 /// It notes how many lines it finds at its start. Then it appends to its log and its table in turn.
@@ -34,6 +35,22 @@ spec:
           touch /log/n /table/n; echo $(wc -l </log/n) $(wc -l </table/n) >/tmp/found
           while :; do echo >>/log/n; echo >>/table/n; usleep 2000; done
 "#;
+
+const DUMP: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: dump}
+spec:
+  terminationGracePeriodSeconds: 1
+  volumes:
+  - {name: table, persistentVolumeClaim: {claimName: table}}
+  - {name: dumps, persistentVolumeClaim: {claimName: dumps}}
+  containers:
+  - name: dump
+    image: postgres:test
+    volumeMounts: [{name: table, mountPath: /table}, {name: dumps, mountPath: /dumps}]
+    command: [busybox, sleep, '600']
+";
 
 /// The lines that the running pod has found in its log and in its table.
 fn found(cluster: &Machines) -> [u64; 2] {
@@ -98,4 +115,40 @@ fn a_log_and_its_table_are_saved_in_one_pause_and_come_back_together() {
 
     cluster.apply(DATABASE);
     assert_eq!(found(&cluster), [log, table]);
+}
+
+#[test]
+#[ignore = "suite volumes"]
+fn a_claim_that_a_job_has_mounted_beside_another_is_not_restored_with_it() {
+    if !postgres::is_available("volumes::sets") {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("made");
+    let place = format!("--backup-url={}", folder.path().display());
+    let cluster = Machines::up("volume-job", 1, 0, &[&place, "--volume-backup-schedule-cron=none"]);
+    postgres::import(&cluster);
+    for claim in ["log", "table", "dumps"] {
+        postgres::create_claim(&cluster, claim, "master-1");
+    }
+    cluster.apply(DATABASE);
+    cluster.apply(DUMP);
+    found(&cluster);
+    cluster.kubectl("wait pod/dump --for=condition=Ready --timeout=120s");
+
+    let output = run(&mut command(&cluster.masters[0], "volume backup table"));
+    let saved = output.split_once("default/table: version ").expect("it is saved").1;
+    assert!(output.contains("default/dumps: version "), "{output}");
+    cluster.kubectl("delete pod dump");
+
+    let directory = || volume_of(&cluster, "dumps")["spec"]["local"]["path"].clone();
+    let before = directory();
+    let mut restore = cluster.orchestrator_command(&["volume", "restore", "table", "--version"]);
+    restore.arg(&saved[..8]).env("KUBECONFIG", cluster.kubeconfig());
+    let output = restore.output().expect("it starts");
+    let printed = text(&output);
+    assert!(
+        output.status.success() && printed.contains("default/log is restored too"),
+        "{printed}"
+    );
+    assert_eq!(directory(), before);
 }

@@ -45,7 +45,8 @@ impl Mover {
     }
 
     /// The present volumes of the claims that were saved together with the version that `request`
-    /// means for `volume`. A claim that only another workload uses by now is not among them.
+    /// means for `volume`, and still belong with it: its pods use them, or no pod uses either. So a
+    /// Job that once mounted another claim beside it does not take that claim back too.
     pub(crate) async fn fellows(
         &self,
         volume: &Volume,
@@ -69,8 +70,11 @@ impl Mover {
                 key.and_then(|(space, name)| self.claims.get(&Key::namespaced(space, name)));
             fellows.extend(claim.map(|claim| claim.spec.volume_name.clone()));
         }
+
+        let is_unused = |name: &str| self.users(name).is_empty();
+        fellows.retain(|name| *name != volume.name);
         fellows.retain(|name| {
-            *name != volume.name && (of_workload.contains(name) || self.users(name).is_empty())
+            of_workload.contains(name) || (is_unused(name) && is_unused(&volume.name))
         });
         Ok(fellows)
     }

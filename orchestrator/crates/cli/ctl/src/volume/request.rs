@@ -1,5 +1,6 @@
 //! Makes a request, follows it, and cancels it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -170,6 +171,7 @@ impl Claimed {
         let id = self.volume.request.as_ref().map(|request| &request.id);
         let mut watch = Watch::new(client, &self.target()?);
         let mut printed: Option<(Status, String, Instant)> = None;
+        let mut named = BTreeSet::from([self.volume.name.clone()]);
         loop {
             let patience = if printed.is_none() { ANSWER_TIMEOUT } else { Duration::MAX };
             let next = tokio::time::timeout(patience, watch.next()).await;
@@ -190,6 +192,13 @@ impl Claimed {
                 Phase::Cancelled => bail!("the request was cancelled"),
                 _ => now.progress(status),
             };
+
+            for transfer in status.transfers.iter().filter(|it| it.backup.is_some()) {
+                if named.insert(transfer.volume.clone()) {
+                    self.note_restored_too(client, &transfer.volume).await;
+                }
+            }
+
             let is_due = printed.as_ref().is_none_or(|(former, text, at)| {
                 line != *text && (former != status || at.elapsed() >= PROGRESS_PERIOD)
             });
@@ -203,6 +212,17 @@ impl Claimed {
                 return Ok(());
             }
         }
+    }
+
+    /// Names the claim of a `volume` that comes back with this one, unless it was asked for too.
+    async fn note_restored_too(&self, client: &Client, volume: &str) {
+        let found = find(client, &api::kinds::PERSISTENT_VOLUME, volume).await;
+        let title = match found.ok().flatten().and_then(Self::of) {
+            Some(other) if other.volume.open_request().is_some() => return,
+            Some(other) => other.claim.to_string(),
+            None => volume.to_owned(),
+        };
+        print::note(&format!("{title} is restored too, as it was saved with {}.", self.claim));
     }
 
     /// What a request that has not failed is doing.

@@ -25,7 +25,8 @@ const EXAMPLES: &str = "\
 `rewind pvc/CLAIM` does this too, but for --version and --into.
 
 In place, the pods run until the backup is on their node. Then they are evicted, and the former
-files go into the node's trash. A claim that was deleted is created again, as it was.
+files go into the node's trash. The pods' other claims go back to the same instant. A claim that was
+deleted is created again, as it was.
 
 Examples:
   orchestrator volume restore data-db-0 -n shop
