@@ -231,7 +231,7 @@ impl Coverage<'_> {
                     other.title()
                 );
             }
-            if lost.contains(&*volume.name) && !volume.is_excluded {
+            if lost.contains(&*volume.name) && !volume.is_excluded && self.policy.has_volumes {
                 health = Health::Problem;
                 text.push_str("; its newest backup is damaged or has vanished");
             } else if let count @ 1.. = self.lost_versions(&volume.name) {

@@ -6,7 +6,7 @@
 //! | a version of a deleted volume | the same, for the grace; then it counts as one of its claim's present volume, if there is one |
 //! | a version that a kept snapshot names, or another program has made | always |
 //! | the other versions of a kept version's set | as long as that one |
-//! | a version that cannot be restored | for the grace, in which its files may come back |
+//! | a version that cannot be restored | for the grace, in which its files may come back, and while it is the last of a claim |
 //! | a version of the images | until its successor is older than the retention |
 //! | a scheduled snapshot | as [`Keep`] has it, or while it is the first after a kept version |
 //! | a snapshot of keys | while a moment within the retention may need its keys |
@@ -168,10 +168,13 @@ impl Retention {
         let mut kept = BTreeSet::new();
         let mut by_volume = BTreeMap::<_, Vec<_>>::new();
         let mut next_images_age = None;
+        let mut unseen: BTreeSet<_> = usage.claims.values().collect();
         for (entry, files) in versions(entries).rev() {
+            let is_last_of_claim = unseen.remove(&files.volume);
             let stays = if let Some(age) = &entry.missing_since {
-                // It takes the place of no sound version.
-                !is_past_grace(age) && !entry.is_being_pruned
+                // It takes the place of no sound version. If the volume is lost too, the undamaged
+                // files of its last version are the only ones left.
+                (is_last_of_claim || !is_past_grace(age)) && !entry.is_being_pruned
             } else if entry.origin == Origin::Other || usage.protected.contains(&files.volume) {
                 true
             } else if entry.is_being_pruned {
@@ -357,6 +360,18 @@ mod tests {
         let usage = Usage { deletions: [("old".into(), 10)].into(), claims, ..Usage::default() };
         assert!(expired(&all, DAY, &usage).is_empty());
         assert_eq!(expired(&all, 9 * DAY, &usage), [0]);
+    }
+
+    #[test]
+    fn the_last_version_of_a_claim_stays_even_if_it_is_damaged() {
+        let damaged = Entry { missing_since: Some(0), ..version("v", Schedule) };
+        let mut all = vec![damaged.clone(), damaged];
+        let usage = Usage { claims: [("shop/db".into(), "v".into())].into(), ..Usage::default() };
+        assert_eq!(expired(&all, 9 * DAY, &usage), [0]);
+        assert_eq!(expired(&all, 9 * DAY, &Usage::default()), [0, 1]);
+
+        all.push(version("v", Schedule));
+        assert_eq!(expired(&all, 9 * DAY, &usage), [0, 1]);
     }
 
     #[test]
