@@ -1,10 +1,11 @@
-//! Corrects the last backup that each volume shows. After a change of the backup place, its
-//! annotation still has the time of a version in the former place.
+//! Corrects the last backup that each volume shows, by which `node remove` tells what is lost. Its
+//! annotation may have the time of a damaged version, or of one in a former backup place.
 //!
-//! A recovery refuses a version that is older than the annotation. So the time is changed only when
-//! the catalogs of all masters are known, or a recovery could pass over the newest version.
+//! A recovery refuses a version that is older than the annotation. So a time that this master's
+//! catalog lacks is changed only when those of all masters are known, or a recovery could pass over
+//! the newest version.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -15,9 +16,40 @@ use backup_state::restored::Restored;
 use registry::key;
 use store_client::Range;
 
-use crate::backup::{Backups, Report, Sources, facts, volume};
+use crate::backup::volume::Volume;
+use crate::backup::{Backups, Facts, Report, Sources, facts, volume};
 
 const RETRY: Duration = Duration::from_secs(30);
+
+impl Facts {
+    /// The volumes whose annotation this catalog alone proves wrong, each with the right value: it
+    /// names a version that cannot be restored, or is missing, as on a claim made from a backup.
+    pub(super) fn wrong_last_backups(&self) -> Vec<(&Volume, Option<String>)> {
+        let time = |entry: &Entry| api::time::seconds(entry.time);
+        let versions = || catalog::versions(&self.entries);
+        // A set that merely lacks an entry may have got it since the catalog was read.
+        let damaged = versions().filter(|(entry, _)| entry.missing_since.is_some());
+        let damaged_sets: BTreeSet<_> = damaged.filter_map(|(_, it)| it.set.as_ref()).collect();
+        let spoiled: BTreeSet<_> = versions()
+            .filter(|(entry, files)| {
+                entry.missing_since.is_some()
+                    || files.set.as_ref().is_some_and(|set| damaged_sets.contains(set))
+            })
+            .map(|(entry, files)| (&files.volume, time(entry)))
+            .collect();
+
+        let newest = self.newest();
+        let mut wrong = Vec::new();
+        for volume in self.volumes.iter().filter(|volume| !volume.has_request) {
+            let shown = volume.last_backup.clone();
+            let actual = newest.get(&*volume.name).map(|(entry, _)| time(entry));
+            if shown != actual && shown.is_none_or(|it| spoiled.contains(&(&volume.name, it))) {
+                wrong.push((volume, actual));
+            }
+        }
+        wrong
+    }
+}
 
 impl Backups {
     /// Corrects the annotations once, for a master that has opened its timeline.
@@ -100,11 +132,13 @@ fn separate_places(
     Ok(places)
 }
 
-/// The time of each volume's last version. Within a catalog the order counts: a clock can jump.
+/// The time of each volume's last restorable version. Within a catalog the order counts: a clock
+/// can jump.
 fn last_times(catalogs: &[Vec<Entry>]) -> BTreeMap<&str, Timestamp> {
     let mut times = BTreeMap::new();
     for entries in catalogs {
-        let all = catalog::versions(entries).map(|(entry, files)| (&*files.volume, entry.time));
+        let restorable = catalog::restorable(catalog::versions(entries));
+        let all = restorable.into_iter().map(|(entry, files)| (&*files.volume, entry.time));
         for (volume, time) in BTreeMap::from_iter(all) {
             let latest = times.entry(volume).or_insert(time);
             *latest = time.max(*latest);

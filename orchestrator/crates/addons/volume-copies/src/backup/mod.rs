@@ -19,7 +19,7 @@
 //! | `prune`, `audit` | deletes what has expired; notices deleted snapshots |
 //! | `scrub`, `damage` | reads the backups slowly; marks what is damaged or missing |
 //! | `sources`, `lineage` | finds and reads versions for a restore, also in a former place |
-//! | `last_backup` | corrects the time that a volume shows, after a change of the place |
+//! | `last_backup` | corrects the time that a volume shows, after damage or a change of the place |
 
 pub mod volume;
 pub mod images;

@@ -128,6 +128,11 @@ impl Scheduler {
         for volume in facts.volumes.iter().filter(|it| it.is_excluded && it.failure.is_some()) {
             backups.annotate(volume, &volume::clear_failure).await;
         }
+        for (volume, actual) in facts.wrong_last_backups() {
+            let shown = volume.last_backup.as_deref();
+            let actual = actual.as_deref();
+            backups.annotate(volume, &|it| volume::correct_last_backup(it, shown, actual)).await;
+        }
         self.planner.lock().observe(&facts, &catalog.timeline, Timestamp::now());
 
         let mut images = self.images.lock();

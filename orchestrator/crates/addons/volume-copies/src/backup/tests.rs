@@ -263,3 +263,28 @@ fn claims_of_one_pod_count_as_saved_only_by_one_whole_set() {
         assert_eq!(health(&mut facts, 2), expected, "case {nth}");
     }
 }
+
+#[test]
+fn a_volume_shows_the_time_of_a_set_that_can_be_restored() {
+    let time = |minute| Some(api::time::seconds(at(minute)));
+    let wrong = |facts: &Facts| -> Vec<_> {
+        let wrong = facts.wrong_last_backups().into_iter();
+        wrong.map(|(volume, actual)| (volume.name.clone(), actual)).collect()
+    };
+    let mut facts = workload("01");
+    save_all(&mut facts, "01", true);
+    save_all(&mut facts, "01", true);
+    for entry in &mut facts.entries[2..] {
+        entry.time = at(2);
+    }
+    facts.volumes[0].last_backup = time(2);
+    assert_eq!(wrong(&facts), [("1".to_owned(), time(2))]);
+
+    // The other time is of another master's catalog.
+    facts.volumes[1].last_backup = time(3);
+    facts.entries[3].missing_since = Some(0);
+    assert_eq!(wrong(&facts), [("0".to_owned(), time(1))]);
+
+    facts.entries[1].missing_since = Some(0);
+    assert_eq!(wrong(&facts), [("0".to_owned(), None)]);
+}
