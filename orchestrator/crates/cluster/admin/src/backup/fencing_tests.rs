@@ -173,6 +173,25 @@ async fn an_older_copy_is_fenced_however_far_the_other_has_gone() -> anyhow::Res
 }
 
 #[tokio::test]
+async fn a_clone_that_writes_first_has_not_overtaken_its_idle_original() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let cloning = with_stopped_store(dir.path().join("store"), async |store| {
+        let first = first_heartbeat()?;
+        let original = open(store, "original", dir.path(), &first).await?;
+        let clone = open(store, "clone", dir.path(), &first).await?;
+
+        original.tick(30).await?;
+        add(&clone, 0).await?;
+
+        let fork = Catalog::open(original.stored, original.mirror, None).await?;
+        let forked = fork.mirror.heartbeat(&fork.timeline).await?;
+        assert_eq!((forked.parent, forked.overtaken_by), (Some(first.timeline), None));
+        Ok(())
+    });
+    Box::pin(cloning).await
+}
+
+#[tokio::test]
 async fn a_timeline_is_found_and_continued_without_its_heartbeats() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let loss = with_stopped_store(dir.path().join("store"), async |store| {

@@ -217,8 +217,12 @@ impl Catalog {
     async fn fork(&self, head: &Head) -> anyhow::Result<()> {
         let own = &head.heartbeat;
         let theirs = self.mirror.last_heartbeat(&self.timeline).await?;
-        let is_overtaken = theirs.as_ref().is_some_and(|it| it.since(own.age) > HEAD_START_MAX)
-            || self.mirror.last_entry_sequence(&self.timeline).await? > Some(own.sequence);
+        let is_overtaken = match &theirs {
+            // Heartbeats are rare, so a clone of our earlier state may have written the next one.
+            Some(theirs) if theirs.age < own.age => false,
+            Some(theirs) if theirs.since(own.age) > HEAD_START_MAX => true,
+            _ => self.mirror.last_entry_sequence(&self.timeline).await? > Some(own.sequence),
+        };
 
         let mut child = own.child(token()?, Timestamp::now());
         child.overtaken_by =
