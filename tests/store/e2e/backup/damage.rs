@@ -86,3 +86,21 @@ fn damage_that_verify_finds_is_overcome_by_a_new_snapshot() {
     client.wait_for_metric("snapshots_total", 2.0);
     assert_eq!(value(&site, ""), "behind the damage");
 }
+
+/// Goal: a running store finds damage in its newest changes by itself.
+#[test]
+fn a_store_reads_its_backup_and_gets_past_damage() {
+    let site = Site::new();
+    let mut server = site.start("data", "");
+    let client = Client::of(&server);
+    client.wait_for_metric("saved_revision", 1.0);
+    client.save("k", "rots");
+    client.save("k", "behind the damage");
+    server.process.stop();
+    fs::write(&named(&site, "changes-")[0], "damaged").expect("ours");
+
+    // The store checks its backup four times in a retention.
+    let server = site.start("data", "--backup-retention=2s");
+    Client::of(&server).wait_for_metric("snapshots_total", 1.0);
+    assert_eq!(value(&site, ""), "behind the damage");
+}

@@ -50,6 +50,7 @@ mod fence;
 mod resume;
 mod writer;
 mod snapshot;
+mod scrub;
 mod retention;
 
 mod select;

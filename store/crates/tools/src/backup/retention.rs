@@ -21,6 +21,7 @@ use super::catalog::{Catalog, Snapshot};
 use super::listing::{self, Extent};
 use super::monitor::Activity;
 use super::names::{FileName, SegmentName};
+use super::scrub::Scrub;
 use super::writer::Writer;
 use store_engine::logging;
 
@@ -39,19 +40,27 @@ pub(super) async fn run(writer: &Writer<'_>) -> ! {
     let interval = (config.retention / 4).max(config.interval).min(INTERVAL_MAX);
     let mut backoff = Backoff::new(RETRY_FIRST.min(interval), interval);
     let mut refusal = None;
+    let mut scrub = Scrub::default();
+    let mut has_paused = false;
     loop {
-        let passed = pass(writer, &mut refusal).await;
+        // A place that spoils every file must not get one snapshot right after the other.
+        let scrub = has_paused.then_some(&mut scrub);
+        let passed = pass(writer, &mut refusal, scrub).await;
         let passed = writer.service.member.monitor.attempted(Activity::Retention, passed);
         let pause = passed.map_or_else(|| backoff.next_exact(), |()| interval);
         if passed.is_some() {
             backoff.reset();
         }
         // The timeout and a new snapshot both start the next pass.
-        let _ = timeout(pause, writer.expire.notified()).await;
+        has_paused = timeout(pause, writer.expire.notified()).await.is_err();
     }
 }
 
-async fn pass(writer: &Writer<'_>, refusal: &mut Option<Refusal>) -> Result<(), Error> {
+async fn pass(
+    writer: &Writer<'_>,
+    refusal: &mut Option<Refusal>,
+    scrub: Option<&mut Scrub>,
+) -> Result<(), Error> {
     let was_locked = refusal.is_some();
     if let Some(Refusal { path, .. }) = refusal {
         *refusal = delete_file(writer, path.clone()).await?;
@@ -66,13 +75,18 @@ async fn pass(writer: &Writer<'_>, refusal: &mut Option<Refusal>) -> Result<(), 
     writer.fence.sweep().await?;
 
     let newest = catalog.newest_restorable().map(|(_, newest)| newest.entry);
-    if before.saved.map(|saved| saved.entry) > newest {
+    let damage = match (before.saved, scrub) {
+        (Some(saved), _) if Some(saved.entry) > newest => Some(catalog.problems().join("; ")),
+        (Some(_), Some(scrub)) => scrub.step(&writer.timeline, &catalog).await?,
+        _ => None,
+    };
+    if let Some(damage) = damage {
         // If the claim is gone too, the next writer begins anew.
         writer.fence.check().await?;
 
         // Unless the writer has started again meanwhile.
         if monitor.status().gaps == before.gaps {
-            writer.start_again(&catalog.problems().join("; "));
+            writer.start_again(&damage);
         }
         return Ok(());
     }

@@ -3,7 +3,7 @@
 //! Each snapshot is loaded and compared with the digest that the leader recorded. The changes after
 //! it are replayed, and must arrive at the digest of the next snapshot. Files that retention deletes
 //! meanwhile are skipped. If the newest changes cannot be restored, their writer is asked for a
-//! snapshot, since it does not read its files itself.
+//! snapshot, since it reads its own files only slowly.
 
 use std::path::Path;
 
