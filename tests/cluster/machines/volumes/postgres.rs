@@ -152,7 +152,7 @@ impl Postgres {
                 Some((output, pod)) if output.status.success() => return pod,
                 _ if start.elapsed() < START_PATIENCE => std::thread::sleep(poll_interval(start)),
                 _ => {
-                    let shown = [format!("logs deployment/{}", self.name), "describe pods".into()];
+                    let shown = [format!("logs -l app={}", self.name), "describe pods".into()];
                     let shown = shown.map(|args| text(&self.client.try_kubectl(&args)));
                     panic!("{} never takes connections:\n{}", self.name, shown.join("\n"));
                 }
