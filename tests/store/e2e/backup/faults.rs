@@ -91,10 +91,17 @@ fn verify_skips_what_expires_meanwhile() {
     let client = Client::of(&server);
     client.save("k", "first");
 
-    let is_read = |request: &str| request.starts_with("GET") && request.contains("/snapshot-0");
-    s3.set(move |request| if is_read(request) { Fate::Held } else { Fate::Served });
+    // The store reads its snapshots too. While it is stopped, the first read is that of `verify`.
+    server.process.stop();
+    let mut reads = 0;
+    s3.set(move |request| {
+        let is_read = request.starts_with("GET") && request.contains("/snapshot-0");
+        reads += usize::from(is_read);
+        if is_read && reads == 1 { Fate::Held } else { Fate::Served }
+    });
     let mut verify = Process::start(&mut site.command("backup verify"), &site.path("verify.log"));
     eventually("verify has listed", || s3.is_holding().then_some(()));
+    server.restart();
     let last = client.save("k", "last");
     eventually("all before expires", || (site.windows() == [(last, last)]).then_some(()));
     server.process.stop();
