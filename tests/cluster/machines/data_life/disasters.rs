@@ -367,7 +367,12 @@ impl<'lab> Driver<'lab> {
         self.master().succeed(&format!("node remove {node} --force"));
         start_pod(self.master(), &[claim, cache]);
 
-        let refusal = if by_removal && self.features.rewinds_files {
+        // `node remove` brings a volume back only for a pod.
+        let by_removal = by_removal && self.features.rewinds_files;
+        let others: Vec<_> = lost.iter().filter(|it| by_removal && **it != claim).collect();
+        others.iter().for_each(|other| start_pod(self.master(), &[**other]));
+
+        let refusal = if by_removal {
             let output = self.master().succeed(&format!("node remove {node} --yes"));
             output.lines().find(|line| line.contains("no backup is known")).map(str::to_owned)
         } else {
@@ -389,6 +394,7 @@ impl<'lab> Driver<'lab> {
         }
 
         stop_pod(self.master(), claim);
+        others.iter().for_each(|other| stop_pod(self.master(), **other));
         self.adopt(&[&lost[..], &[cache]].concat(), &found);
     }
 
