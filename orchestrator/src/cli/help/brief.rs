@@ -43,6 +43,7 @@ const FLAGS: &[(&str, &str)] = &[
         "rollout status, rollout undo",
         "watch revision to-revision timeout namespace selector dry-run",
     ),
+    ("rewind", "namespace to release revision selector volumes from dry-run yes wait"),
     ("wait", "for timeout namespace all-namespaces selector all filename"),
     ("debug", "image stdin tty target container profile env namespace"),
     (

@@ -54,7 +54,7 @@ pub struct Args {
     /// The time to go back to, e.g. 10m, 15:04 or 2026-01-02T15:04:05Z
     #[arg(long, value_name = "TIME", value_parser = Moment::parse, required_unless_present = "revision")]
     to: Option<Moment>,
-    /// Go back to the time at which Helm had finished this revision of the release
+    /// Go back to this revision of the release, as Helm had finished it
     #[arg(long, value_name = "NUMBER", requires = "release", conflicts_with_all = ["to", "from", "object", "selector"])]
     revision: Option<u32>,
     /// Existing claims get the files of their backups too, and lose what was written since
@@ -69,7 +69,7 @@ pub struct Args {
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
-    /// Wait until all works that worked then, or else say why it does not, and fail
+    /// Wait until what worked then works again, or else say why it does not, and fail
     #[arg(long)]
     pub(crate) wait: bool,
     /// How long to wait; 0 looks once
