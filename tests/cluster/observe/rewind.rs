@@ -89,6 +89,10 @@ fn a_namespace_goes_back_and_loses_no_data() {
     eventually("`why` shows the last lines of the crash", || {
         ours(&cluster, "why -n shop deploy/web", 0).contains("  | ").then_some(())
     });
+    cluster.eventually_items("-n shop pods", "the pod's status has the crash", |pods| {
+        pods.iter()
+            .any(|pod| pod["status"]["containerStatuses"][0]["restartCount"].as_u64() > Some(0))
+    });
     let refusal = ours(&cluster, &format!("rewind -n shop --to {before_it_existed} -y"), 1);
     assert!(refusal.contains("had no objects"), "{refusal}");
 

@@ -2,15 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::Timestamp;
-use object_model::Object;
+use jiff::{SignedDuration, Timestamp};
+use object_model::{Object, time};
 use pod_health::Facts;
 use pod_health::summary::{Summary, summarize};
 use pod_health::why::Survey;
+use serde_json::Value;
 
 use crate::rewind::past::{Contents, list};
 use crate::why::{Kinds, Level, survey};
 use crate::{Client, Error, JSON, escape};
+
+/// A container that has run no longer than this since a crash may be about to crash again.
+const RECOVERY: SignedDuration = SignedDuration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub struct Baseline {
@@ -99,9 +103,17 @@ fn faulty(survey: &Survey) -> impl Iterator<Item = &Object> {
         .map(|problem| &problem.object)
 }
 
-/// A pod that was merely starting does not count.
+/// A pod that was merely starting does not count. One that was between two crashes does.
 fn was_failing(pod: &Object, at: Timestamp) -> bool {
+    let had_just_crashed = |status: &Value| {
+        let code = status["lastState"]["terminated"]["exitCode"].as_i64();
+        let started = status["state"]["running"]["startedAt"].as_str().and_then(time::parse);
+        code.is_some_and(|code| code != 0)
+            && started.is_none_or(|started| at.duration_since(started) <= RECOVERY)
+    };
     matches!(summarize(pod, &Facts::default(), at), Summary::Failing(_) | Summary::Lost(_))
+        || (pod.text("/status/phase") == Some("Running")
+            && pod.items("/status/containerStatuses").iter().any(had_just_crashed))
 }
 
 /// The kinds and names of an object and its controllers. ReplicaSets and Jobs come and go, and are
@@ -119,4 +131,32 @@ fn lineage(object: &Object) -> Vec<(String, String)> {
         }
     }
     names.into_iter().map(|(kind, name)| (kind.to_owned(), name.to_owned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_container_between_two_crashes_was_failing() {
+        let status = json!({
+            "name": "web", "ready": true, "restartCount": 1,
+            "state": {"running": {"startedAt": "2030-01-01T00:00:00Z"}},
+            "lastState": {"terminated": {"exitCode": 1, "finishedAt": "2030-01-01T00:00:00Z"}},
+        });
+        let pod = Object::from_value(json!({
+            "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"},
+            "spec": {"nodeName": "n1", "containers": [{"name": "web"}]},
+            "status": {
+                "phase": "Running", "containerStatuses": [status],
+                "conditions": [{"type": "Ready", "status": "True"}],
+            },
+        }))
+        .unwrap();
+
+        assert!(was_failing(&pod, "2030-01-01T00:00:01Z".parse().unwrap()));
+        assert!(!was_failing(&pod, "2030-01-01T00:01:00Z".parse().unwrap()));
+    }
 }
