@@ -297,6 +297,10 @@ impl<'lab> Driver<'lab> {
                 None if promise.is_none() && state().contains("no backup") => {
                     Some(Err("a lost volume was stated to be unsaved"))
                 }
+                // Its first backup was made during a live copy, which has only the entry.
+                None if promise.is_none() && state().ends_with("is missing") => {
+                    Some(Err("a copy has missed a volume that was stated to be unsaved"))
+                }
                 None if may_expire && self.has_expired_in_production(&state()) => {
                     Some(Err("the version has expired during a drill"))
                 }

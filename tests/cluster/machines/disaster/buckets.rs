@@ -125,6 +125,14 @@ fn a_copy_that_has_missed_the_heartbeats_and_the_newest_data_restores() {
         fs::read_to_string(directory(&cluster.via(master))?.join("orders")).ok()
     });
     assert_eq!(orders, "copied");
+
+    // A copy may also have missed a volume's first backup, and with it the whole repository.
+    master.power_off();
+    fs::remove_dir_all(master.data_dir()).expect("ours");
+    shell(r#"rm -r "$2"/timelines/*/volumes"#);
+    master.start(&[&format!("--restore-from={copy}"), "--backup-url=none"]);
+    assert_contains(&master.last_output(), "warning: the backup of default/db is missing");
+    assert!(!master.last_output().contains("its backup is of"), "{}", master.last_output());
 }
 
 /// Makes the claim `db` on a machine, and returns its directory.

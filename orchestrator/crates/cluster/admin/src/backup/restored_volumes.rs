@@ -23,6 +23,8 @@ const AGES_SHOWN: usize = 20;
 pub(crate) struct Volumes {
     /// The id of the version that each volume gets.
     versions: BTreeMap<String, String>,
+    /// The volumes whose version the source does not hold whole.
+    incomplete: BTreeSet<String>,
     /// The moment that the objects are restored to.
     moment: Timestamp,
     url: String,
@@ -58,6 +60,7 @@ impl Volumes {
     pub(crate) async fn record(
         mut record: Restored,
         entries: anyhow::Result<Vec<Entry>>,
+        incomplete: BTreeSet<String>,
         store: &Store,
         place: &Place,
         dir: &Path,
@@ -90,6 +93,7 @@ impl Volumes {
         Ok(Self {
             local: local.collect(),
             versions: record.versions,
+            incomplete,
             moment: record.moment,
             url: place.url(),
             saved: async { Ok((entries?, place.repositories(store).await?)) }.await,
@@ -113,8 +117,11 @@ impl Volumes {
 
         let (with_backup, without): (Vec<_>, Vec<_>) =
             self.local.iter().partition(|volume| self.versions.contains_key(&volume.name));
+        let (incomplete, with_backup): (Vec<_>, Vec<_>) =
+            with_backup.into_iter().partition(|volume| self.incomplete.contains(&volume.name));
         let place = if entries.is_empty() { "the cluster's backup place" } else { &self.url };
         let mut notes = vec![match with_backup.len() {
+            0 if !incomplete.is_empty() => format!("{} has no whole backup of a volume.", self.url),
             0 => format!("Volumes are not included: {} has no backup of any.", self.url),
             count if is_starting => format!(
                 "Volumes with backups in {place} ({count}) come back; `{}` shows how far.",
@@ -127,6 +134,13 @@ impl Volumes {
             ),
         }];
         notes.extend(self.ages(&with_backup, entries));
+        notes.extend(incomplete.iter().map(|volume| {
+            format!(
+                "warning: the backup of {} is missing or damaged in {}; it comes back only if \
+                 those files do",
+                volume.title, self.url
+            )
+        }));
         notes.extend(notes_on_unsaved(without, is_starting));
 
         let lacking = self.lacking_blobs(entries, repositories, &|_| true).await;

@@ -157,11 +157,12 @@ impl Destination<'_> {
 
             let entries = Box::pin(inherit(store, source, &self.backup_settings)).await?;
             let listed = entries.as_deref().unwrap_or_default();
-            let Chosen { versions, passed_over } =
+            let Chosen { versions, passed_over, incomplete } =
                 Box::pin(whole::choose(store, &source.volumes, &cutoff, listed)).await?;
             let volumes = Volumes::record(
                 Restored { moment, versions },
                 entries,
+                incomplete,
                 store,
                 &source.volumes,
                 self.dir,

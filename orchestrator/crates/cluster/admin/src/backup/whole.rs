@@ -17,6 +17,8 @@ pub(crate) struct Chosen {
     pub(crate) versions: BTreeMap<String, String>,
     /// A line for each volume that gets an earlier version than was asked for.
     pub(crate) passed_over: Vec<String>,
+    /// The volumes without any whole version. They wait for the wanted one, whose files may return.
+    pub(crate) incomplete: BTreeSet<String>,
 }
 
 /// Chooses the newest whole version of each volume up to `cutoff`, and marks the newer ones as
@@ -31,12 +33,17 @@ pub(crate) async fn choose(
     let mut marked = entries.to_vec();
     // A place that fails proves nothing about a version. The volumes wait for it.
     if mark_missing(store, place, cutoff, &mut marked).await.is_err() {
-        return Ok(Chosen { versions: wanted, passed_over: Vec::new() });
+        return Ok(Chosen {
+            versions: wanted,
+            passed_over: Vec::new(),
+            incomplete: BTreeSet::new(),
+        });
     }
 
-    // A volume without any whole version keeps the wanted one, whose restore names the damage.
+    let whole = cutoff.versions(&marked);
+    let incomplete = wanted.keys().filter(|volume| !whole.contains_key(*volume)).cloned().collect();
     let mut versions = wanted.clone();
-    versions.extend(cutoff.versions(&marked));
+    versions.extend(whole);
     let is_replaced = |files: &Files| versions.get(&files.volume) != wanted.get(&files.volume);
 
     let mut passed_over = BTreeMap::new();
@@ -60,7 +67,7 @@ pub(crate) async fn choose(
         Stored::new(store, &place_id).put_entries(&missing).await?;
     }
     let passed_over = passed_over.into_values().collect();
-    Ok(Chosen { versions, passed_over })
+    Ok(Chosen { versions, passed_over, incomplete })
 }
 
 /// Marks versions as missing until `cutoff` chooses only whole ones.
