@@ -94,7 +94,13 @@ impl Backups {
             ))
             .into());
         }
-        self.open().await
+
+        // If this has begun a timeline, the next command must find it before `up` has noticed.
+        let catalog = self.open().await?;
+        if KnownPlace::at(&self.data_dir, &url).is_some() {
+            self.remember(&catalog)?;
+        }
+        Ok(catalog)
     }
 
     /// Accepts that the folder has lost its content for good, or that another timeline has newer data.
