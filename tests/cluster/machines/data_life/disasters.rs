@@ -132,7 +132,7 @@ impl<'lab> Driver<'lab> {
     fn restore_live_copy(&mut self, copying: Copying, status: &Status) {
         let promises = self.promises(&self.claims(), status);
         let copy = self.new_place();
-        let is_volume = |path: &&String| path.contains("/volumes/");
+        let is_volume = |path: &&String| path.contains("/volumes/") || path.contains("/volumes-");
         let is_early = |path: &&String| match copying {
             Copying::ListFirst => false,
             Copying::VolumesFirst => is_volume(path),

@@ -70,7 +70,8 @@ impl Features {
 pub(super) struct Place {
     pub(super) name: String,
     pub(super) is_broken: bool,
-    /// Whether a file was damaged, so that some earlier backups may be unsound.
+    /// Whether a file was damaged, so that some earlier backups may be unsound. That includes a
+    /// former place, whose versions a cluster lists if it was restored from there.
     pub(super) is_damaged: bool,
     /// Whether a drill or a clone has written there, so that a restore may ask for the timeline.
     pub(super) has_rivals: bool,
@@ -185,7 +186,7 @@ impl<'lab> Driver<'lab> {
     pub(super) fn new_place(&mut self) -> Place {
         let name = format!("place-{}", self.new_stamp());
         fs::create_dir(self.lab.shared(&name)).expect("the folder is ours");
-        Place { name, ..Place::default() }
+        Place { name, is_damaged: self.place.is_damaged, ..Place::default() }
     }
 
     /// The place holds nothing of what was saved so far.
