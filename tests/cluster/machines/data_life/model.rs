@@ -251,9 +251,9 @@ impl Model {
         Some(self.files[&claim].since(saved.max(volume.created)))
     }
 
-    /// The stamps that a claim's present volume has held.
+    /// The stamps that a claim has held. A volume without a backup gets that of an earlier one.
     pub(super) fn ever_held(&self, claim: Claim) -> Stamps {
-        self.files[&claim].since(self.volumes[&claim].created)
+        self.files[&claim].since(Timestamp::MIN)
     }
 
     /// Backups go to an empty place from now on.
