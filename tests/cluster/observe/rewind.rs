@@ -255,11 +255,13 @@ fn own_an_object_and_note_the_time(cluster: &Cluster) -> String {
 
 /// The Deployment of this namespace has never worked.
 fn only_a_new_fault_fails_the_wait(cluster: &Cluster, then: &str) {
-    let rewind = format!("rewind cm/settings -n shop --to {then} -y --wait --timeout 0");
-    assert_has(&ours(cluster, &rewind, 0), &["did not work at the earlier time either"]);
+    // The fault of a pod that is only seconds old is not excused yet, so this has to wait.
+    let rewind = format!("rewind cm/settings -n shop --to {then} -y --wait --timeout");
+    let waited = ours(cluster, &format!("{rewind} 60s"), 0);
+    assert_has(&waited, &["did not work at the earlier time either"]);
 
-    cluster.kubectl("-n shop create deployment new --image testbox:v1 -- no-such-command");
-    assert_has(&ours(cluster, &rewind, 1), &["shop does not work"]);
+    cluster.kubectl("-n shop create deployment new --image testbox:v2");
+    assert_has(&ours(cluster, &format!("{rewind} 0"), 1), &["shop does not work"]);
     cluster.kubectl("-n shop delete deployment new");
 
     a_custom_resource_has_to_be_ready_again(cluster);
