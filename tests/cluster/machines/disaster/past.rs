@@ -92,8 +92,10 @@ fn without_changes_the_last_snapshot_before_the_time_is_read() {
     }
     let place = tempfile::tempdir().expect("a directory");
     let folder = format!("--etcd-snapshot-dir={}", place.path().display());
-    let cluster = Cluster::up_with("disaster-past-snapshot", &["--no-node", &folder]);
+    let flags = ["--no-node", "--etcd-disable-snapshots", &folder];
+    let cluster = Cluster::up_with("disaster-past-snapshot", &flags);
     let before = Timestamp::now() - jiff::SignedDuration::from_mins(1);
+    command(&cluster, "snapshot save");
     set_state(&cluster, "first");
     command(&cluster, "snapshot save");
     set_state(&cluster, "second");

@@ -160,7 +160,8 @@ async fn spans(sources: &Sources, place: &Place) -> anyhow::Result<Vec<Span>> {
     let mut spans = spans_of_changes(&lineage.timelines, &changes::timelines(place).await?);
 
     let Some(own) = lineage.timelines.first() else { return Ok(spans) };
-    for (entry, snapshot) in catalog::snapshots(&lineage.entries) {
+    // Their times are whole seconds, and of those in one second the newest has to win.
+    for (entry, snapshot) in catalog::snapshots(&lineage.entries).into_iter().rev() {
         let is_in_past = entry.timeline == own.timeline || Some(entry.time) <= own.began();
         if is_in_past && entry.missing_since.is_none() {
             let data = Data::Snapshot { name: snapshot.name.clone() };
