@@ -260,7 +260,7 @@ fn only_a_new_fault_fails_the_wait(cluster: &Cluster, then: &str) {
     let waited = ours(cluster, &format!("{rewind} 60s"), 0);
     assert_has(&waited, &["did not work at the earlier time either"]);
 
-    cluster.kubectl("-n shop create deployment new --image testbox:v2");
+    cluster.kubectl("-n shop create deployment new --image missing:v1");
     assert_has(&ours(cluster, &format!("{rewind} 0"), 1), &["shop does not work"]);
     cluster.kubectl("-n shop delete deployment new");
 
