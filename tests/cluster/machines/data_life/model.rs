@@ -190,8 +190,9 @@ impl Model {
     pub(super) fn restored(&mut self, claim: Claim, id: &str, stamp: Stamp, now: Timestamp) {
         let is_new = !self.volumes.contains_key(&claim);
         self.write(claim, stamp, now);
-        if is_new {
-            // A new volume is unsaved until `status` says otherwise.
+        let is_in_place = self.version(id).is_some_and(|version| version.is_retained);
+        if is_new || !is_in_place {
+            // A new volume, or one from a former place, is unsaved until `status` says otherwise.
             self.newest.remove(&claim);
         } else {
             self.saved(claim, id, now);
