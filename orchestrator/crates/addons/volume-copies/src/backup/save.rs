@@ -120,7 +120,7 @@ impl Backups {
         bail!("it was moved or restored during each of {ATTEMPTS_MAX} attempts")
     }
 
-    /// Those of these volumes that are still backed up.
+    /// Reads the named volumes, and leaves out those that are deleted or excluded from backups.
     async fn read_set(&self, names: &[String]) -> anyhow::Result<Vec<Volume>> {
         let mut set = Vec::new();
         for name in names {

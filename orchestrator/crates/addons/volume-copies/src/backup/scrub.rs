@@ -130,8 +130,8 @@ impl Backups {
 
         let mut due = Vec::new();
         for (folder, sequence) in newest {
-            let last = progress.get(&folder).filter(|_| visited.contains(&folder));
-            if last.is_none_or(|last| last.is_due(sequence, &now)) {
+            let is_due = progress.get(&folder).is_none_or(|last| last.is_due(sequence, &now));
+            if is_due || !visited.contains(&folder) {
                 due.push((folder, sequence));
             }
         }

@@ -37,7 +37,7 @@ impl Mover {
         sources.at(request.location.as_deref()).await.map_err(|error| unreadable(&error, request))
     }
 
-    /// Those places, with their versions.
+    /// The places that a request reads, and the versions that they list.
     async fn catalog_of(&self, request: &Request) -> TaskResult<(Sources, Vec<Entry>)> {
         let sources = self.sources_of(request).await?;
         let entries = sources.entries().await.map_err(|error| unreadable(&error, request))?;
@@ -194,7 +194,8 @@ impl Mover {
     ) -> Result<Vec<Option<Version<'a>>>, String> {
         // A restore is made for one claim. The others get their part of its set.
         let is_asked = |it: &&Volume| it.request.as_ref().is_some_and(|own| own.id == request.id);
-        let asked = group.iter().find(is_asked).filter(|_| request.action == Action::Restore);
+        let asked =
+            if request.action == Action::Restore { group.iter().find(is_asked) } else { None };
         let mut set = Vec::new();
         if let Some(asked) = asked
             && let Some((_, files)) = self.choose_one(entries, asked, request)?
@@ -285,7 +286,8 @@ impl Mover {
         };
 
         // The annotation tells of the cluster's own location.
-        let shown = view.meta.annotation(LAST_BACKUP).filter(|_| request.location.is_none());
+        let shown =
+            if request.location.is_none() { view.meta.annotation(LAST_BACKUP) } else { None };
         Wanted {
             volume: present,
             claim: (!self.may_start_empty(volume, request)).then(|| claim.to_string()),

@@ -111,7 +111,7 @@ impl Args {
 /// The bound volumes of a machine that is gone.
 #[derive(Debug, Default)]
 pub struct LostVolumes {
-    /// Those with a backup, and those that may start empty.
+    /// The volumes that can be recovered: they have a backup, or may start empty.
     saved: Vec<Claimed>,
     unsaved: Vec<Claimed>,
     /// Whether the user has given up what was written after the backups.
@@ -174,9 +174,9 @@ impl LostVolumes {
             let request =
                 Request { id: new_id(), action: Action::RecoverIfLost, from, ..Request::default() };
             // A recovery that is under way keeps its progress. Any other request needs the node.
-            let decide = |volume: &Volume| {
-                let open = volume.open_request().filter(|_| volume.is_recovering());
-                Ok(Some(open.unwrap_or(&request).clone()))
+            let decide = |volume: &Volume| match volume.open_request() {
+                Some(open) if volume.is_recovering() => Ok(Some(open.clone())),
+                _ => Ok(Some(request.clone())),
             };
             one.replace_request(client, &decide).await?;
         }

@@ -144,7 +144,9 @@ impl Args {
         }))?;
 
         // Helm and operators know their claims by these. A copy under another name is not theirs.
-        if let Some(original) = original.filter(|_| self.into.is_none()) {
+        if let Some(original) = original
+            && self.into.is_none()
+        {
             claim.copy(original, "/metadata/labels");
             claim.copy(original, "/metadata/annotations");
             unbind(&mut claim);
