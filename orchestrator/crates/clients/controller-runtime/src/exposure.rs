@@ -66,8 +66,18 @@ pub fn addresses_of(node: &Node) -> Option<Ips> {
         return Some(addresses);
     }
 
-    let internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");
-    Ips::first_of_each(internal.filter_map(|entry| entry["address"].as_str()?.parse().ok()))
+    first_of_type(node, "InternalIP")
+}
+
+/// The addresses at which other sites see a node: its first `ExternalIP` of each family. Machines
+/// behind one NAT share them.
+pub fn external_addresses_of(node: &Node) -> Option<Ips> {
+    first_of_type(node, "ExternalIP")
+}
+
+fn first_of_type(node: &Node, kind: &str) -> Option<Ips> {
+    let entries = node.status.addresses.iter().filter(|entry| entry["type"] == kind);
+    Ips::first_of_each(entries.filter_map(|entry| entry["address"].as_str()?.parse().ok()))
 }
 
 /// The node's address in the family of its `podCIDR`, which is the cluster's primary one, or else
@@ -78,14 +88,10 @@ pub fn address_of(node: &Node) -> Option<IpAddr> {
     preferred.or_else(|| Some(addresses.primary()))
 }
 
-/// The node's own addresses on the built-in pod network, at which it relays to or from others.
-pub fn relay_addresses(node: &Node) -> Option<Ips> {
+/// A node's own addresses on the built-in pod network: the first of each of its ranges. No other
+/// node has them, and WireGuard carries them to every site.
+pub fn link_addresses(node: &Node) -> Option<Ips> {
     Ips::first_of_each(pod_cidrs(node)?.iter().filter_map(|range| range.nth(1)))
-}
-
-/// The primary one of the [`relay_addresses`].
-pub fn relay_address(node: &Node) -> Option<IpAddr> {
-    relay_addresses(node).map(Ips::primary)
 }
 
 /// Whether a node's `Ready` condition is true.
@@ -133,6 +139,7 @@ impl ReservedPorts {
             |node| (addresses_of(node), is_ready(node), is_included(node), provider_of(node));
         old.meta.annotation(RESERVED_PORTS) != new.meta.annotation(RESERVED_PORTS)
             || state(old) != state(new)
+            || external_addresses_of(old) != external_addresses_of(new)
     }
 
     /// Writes the ports into a Node.
@@ -159,7 +166,7 @@ pub struct IngressServer {
     pub is_shared: bool,
     /// False after the proxy has stopped, and while its Node is missing or seems to be down.
     pub is_ready: bool,
-    /// The nodes are to relay connections to its [`relay_address`], with the PROXY protocol.
+    /// The nodes are to relay connections to its [`link_addresses`], with the PROXY protocol.
     pub accepts_relays: bool,
 }
 
@@ -268,7 +275,7 @@ mod tests {
 
         assert_eq!(address_of(&node), "192.0.2.7".parse().ok());
         assert_eq!(addresses_of(&node), "fd00::7,192.0.2.7".parse().ok());
-        assert_eq!(relay_addresses(&node), "10.244.1.1,fd00:1::1".parse().ok());
+        assert_eq!(link_addresses(&node), "10.244.1.1,fd00:1::1".parse().ok());
     }
 
     #[test]

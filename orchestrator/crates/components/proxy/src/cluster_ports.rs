@@ -222,7 +222,7 @@ pub(super) fn is_master(node: &Node) -> bool {
 pub(super) fn addresses_of(node: &Node) -> Vec<IpAddr> {
     let entries = node.status.addresses.iter();
     let listed = entries.filter_map(|entry| entry["address"].as_str()?.parse().ok());
-    listed.chain(exposure::relay_addresses(node).into_iter().flat_map(Ips::iter)).collect()
+    listed.chain(exposure::link_addresses(node).into_iter().flat_map(Ips::iter)).collect()
 }
 
 fn outside_frontends(service: &Service) -> impl Iterator<Item = Frontend> {

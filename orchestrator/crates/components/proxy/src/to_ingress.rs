@@ -103,7 +103,7 @@ impl Proxies<'_> {
     fn pod_addresses(&self, server: &IngressServer) -> Option<Ips> {
         let by_address = || self.nodes.list().into_iter().find(|node| runs_on(server, node));
         let node: Arc<Node> = self.nodes.get(&Key::cluster(&server.node)).or_else(by_address)?;
-        exposure::relay_addresses(&node)
+        exposure::link_addresses(&node)
     }
 }
 

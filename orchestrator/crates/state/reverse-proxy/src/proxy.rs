@@ -76,7 +76,7 @@ impl Proxy {
         let shared = Shared {
             relays: if config.accepts_relays || config.is_on_pod_network {
                 KeyIndex::of(&nodes, |node| {
-                    Vec::from_iter(exposure::relay_addresses(node).into_iter().flat_map(Ips::iter))
+                    Vec::from_iter(exposure::link_addresses(node).into_iter().flat_map(Ips::iter))
                 })
             } else {
                 KeyIndex::default()
