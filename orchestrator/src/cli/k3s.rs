@@ -33,11 +33,14 @@ const COMMANDS: &Table = &[
 const FLAGS: &Table = &[
     ("d", "use --data-dir"),
     ("c", "use --config"),
-    ("i advertise-address flannel-iface", "use --node-ip"),
+    ("i flannel-iface", "use --node-ip"),
     (
-        "node-external-ip node-external-dns node-internal-dns",
-        "use --tls-san to reach the API server by that name or address",
+        "advertise-address",
+        "use --node-ip for an address of this machine, --node-external-ip for one that a NAT \
+         leads to it",
     ),
+    ("node-external-dns node-internal-dns", "use --tls-san to reach the API server by that name"),
+    ("flannel-external-ip", "leave it out: --pod-network wireguard tries the external addresses"),
     ("tls-san-security", "certificates have only a master's own names and those of --tls-san"),
     ("bind-address apiserver-bind-address", "use --api-address"),
     ("https-listen-port advertise-port apiserver-port supervisor-port", "use --api-port"),

@@ -117,7 +117,8 @@ impl Node {
         let config = kubelet::Config {
             rotated: self.rotated.clone(),
             node_name: "node".into(),
-            node_ip: IpAddr::V4(Ipv4Addr::LOCALHOST).into(),
+            node_ip: tokio::sync::watch::channel(IpAddr::V4(Ipv4Addr::LOCALHOST).into()).1,
+            external_ip: tokio::sync::watch::channel(None).1,
             data_dir: self.dir.path().to_owned(),
             log_dir: self.dir.path().join("logs"),
             cgroup_root: self.cgroup_root.clone(),

@@ -9,6 +9,7 @@ use ::kubelet::{
     ShutdownHandle,
 };
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::network::{self, NetworkConfig};
@@ -61,7 +62,8 @@ pub async fn run_with(
 ) -> Result<(), KubeletError> {
     let merged = ::kubelet::Config {
         node_name: config.node_name,
-        node_ip: config.node_ip.into(),
+        node_ip: watch::channel(config.node_ip.into()).1,
+        external_ip: watch::channel(None).1,
         data_dir: config.data_dir,
         log_dir: config.log_dir,
         cgroup_root: config.cgroup_root,

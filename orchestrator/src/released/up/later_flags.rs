@@ -138,6 +138,7 @@ impl KubeletOptions {
         flags::NodeFlags {
             node_name,
             node_ip: node_ip.map(|address| IpAddr::V4(address).into()),
+            node_external_ip: None,
             kubelet_port,
             registries,
             network,

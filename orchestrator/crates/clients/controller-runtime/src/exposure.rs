@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use super::Cache;
 use super::view::discovery::EndpointSlice;
 use super::view::{Index, Node, SERVICE_NAME_LABEL, Service, pod_cidrs};
-pub use api::kinds::node::{BUILT_IN_PROVIDER as PROVIDER, PROVIDED_NODE_IP};
+pub use api::kinds::node::{BUILT_IN_PROVIDER as PROVIDER, PROVIDED_NODE_IP, PUBLIC_IP};
 use api::{HasFamily as _, Ips, Key, Object};
 
 /// Marks the Services that a cloud controller manages.
@@ -58,21 +58,26 @@ pub fn is_included(node: &Node) -> bool {
 /// The addresses at which a node is exposed: its first `InternalIP` of each family. A cloud may call
 /// them external, or list others before them, so there the kubelet's annotation counts.
 pub fn addresses_of(node: &Node) -> Option<Ips> {
-    // The API server checks what a node lists, so the annotation can only choose among those.
-    let provided = node.meta.annotation(PROVIDED_NODE_IP).unwrap_or_default().split(',');
-    let listed =
-        provided.filter(|ip| node.status.addresses.iter().any(|entry| entry["address"] == *ip));
-    if let Some(addresses) = Ips::first_of_each(listed.filter_map(|ip| ip.parse().ok())) {
-        return Some(addresses);
-    }
-
-    first_of_type(node, "InternalIP")
+    chosen_by(node, PROVIDED_NODE_IP).or_else(|| first_of_type(node, "InternalIP"))
 }
 
 /// The addresses at which other sites see a node: its first `ExternalIP` of each family. Machines
 /// behind one NAT share them.
 pub fn external_addresses_of(node: &Node) -> Option<Ips> {
     first_of_type(node, "ExternalIP")
+}
+
+/// The external addresses at which a node accepts connections. That of a home's NAT is none of them.
+pub fn public_addresses_of(node: &Node) -> Option<Ips> {
+    chosen_by(node, PUBLIC_IP)
+}
+
+/// The API server checks what a node lists, so an annotation can only choose among those addresses.
+fn chosen_by(node: &Node, annotation: &str) -> Option<Ips> {
+    let named = node.meta.annotation(annotation)?.split(',');
+    let listed =
+        named.filter(|ip| node.status.addresses.iter().any(|entry| entry["address"] == *ip));
+    Ips::first_of_each(listed.filter_map(|ip| ip.parse().ok()))
 }
 
 fn first_of_type(node: &Node, kind: &str) -> Option<Ips> {
@@ -140,6 +145,7 @@ impl ReservedPorts {
         old.meta.annotation(RESERVED_PORTS) != new.meta.annotation(RESERVED_PORTS)
             || state(old) != state(new)
             || external_addresses_of(old) != external_addresses_of(new)
+            || public_addresses_of(old) != public_addresses_of(new)
     }
 
     /// Writes the ports into a Node.

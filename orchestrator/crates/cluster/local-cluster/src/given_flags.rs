@@ -9,8 +9,16 @@ use object_model::IpRanges;
 /// Flags that are about the local cluster itself. A pattern may end in `*`.
 const OF_CLUSTER: [&str; 5] = ["masters", "nodes", "config", "data-dir", "kubeconfig"];
 /// Flags whose value would have to differ from machine to machine.
-const OF_ONE_MACHINE: [&str; 7] =
-    ["node-name", "node-ip", "api-address", "join", "token", "token-file", "restore-*"];
+const OF_ONE_MACHINE: [&str; 8] = [
+    "node-name",
+    "node-ip",
+    "node-external-ip",
+    "api-address",
+    "join",
+    "token",
+    "token-file",
+    "restore-*",
+];
 /// Each machine needs a runtime of its own, so this flag's value must hold [`MACHINE`].
 const RUNTIME: &str = "container-runtime-endpoint";
 /// Stands for a machine's name.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 use api::{Ips, Key};
 use component_client::tunnel;
@@ -15,6 +16,7 @@ use host::footprint::Footprint;
 use host::ranges::Ranges;
 use host::report::Report;
 use join::{Addon, Membership, Role, Transport};
+use kubelet::ExternalIps;
 use pod_network::{MeshOptions, Vxlan};
 
 use crate::components::node::{DnsServer, Kubelet, NodeKeys, Proxy, dns_service};
@@ -33,7 +35,8 @@ pub(crate) struct NodeSetup<'a> {
     pub(crate) config: &'a Config,
     pub(crate) membership: &'a Membership,
     pub(crate) footprint: &'a Footprint,
-    pub(crate) node_ip: Ips,
+    pub(crate) node_ip: watch::Receiver<Ips>,
+    pub(crate) external_ip: watch::Receiver<Option<ExternalIps>>,
     pub(crate) keys: NodeKeys,
     /// For images. Its connection carries nothing else, so that no heartbeat waits behind a layer.
     pub(crate) masters: Option<component_client::Client>,
@@ -50,7 +53,7 @@ impl NodeSetup<'_> {
     ) -> anyhow::Result<String> {
         // A joined node may start without a master, and checks its disk when it claims its Lease.
         if self.is_master() {
-            let disk = DiskGuard::new(self.config, self.node_ip.primary());
+            let disk = DiskGuard::new(self.config, self.node_ip().primary());
             disk.ensure_newest(context.backend()).await?;
             disk.start(stages, context.backend(), Box::new(|_| true));
         }
@@ -88,7 +91,7 @@ impl NodeSetup<'_> {
     pub(crate) fn start_tunnel(&self, stage: &Stage, client: &component_client::Client, port: u16) {
         let targets = tunnel::Targets {
             node: self.config.node_name.clone(),
-            kubelet: SocketAddr::new(self.node_ip.primary(), port),
+            kubelet: SocketAddr::new(self.node_ip().primary(), port),
             pods: self.membership.pod_cidrs(),
         };
         let client = client.clone();
@@ -104,7 +107,7 @@ impl NodeSetup<'_> {
             ranges: self.ranges(),
             pod_cidr: self.membership.pod_cidrs(),
             // With a CNI plugin there is no bridge of ours to listen on.
-            listen: self.has_plugin().then(|| self.node_ip.primary()),
+            listen: self.has_plugin().then(|| self.node_ip().primary()),
             is_filtered: self.has_plugin(),
         }
     }
@@ -114,7 +117,8 @@ impl NodeSetup<'_> {
         Ok(Kubelet {
             flags: &self.config.flags.node,
             name: &self.config.node_name,
-            node_ip: self.node_ip,
+            node_ip: self.node_ip.clone(),
+            external_ip: self.external_ip.clone(),
             is_master: self.is_master(),
             is_hardened: settings.security().is_hardened,
             ranges: self.ranges(),
@@ -137,7 +141,7 @@ impl NodeSetup<'_> {
     /// The way to the other nodes, and the ports that they must reach.
     fn mesh(&self) -> MeshOptions {
         let flags = &self.config.flags;
-        let mut mesh = MeshOptions::new(self.node_ip);
+        let mut mesh = MeshOptions::new(self.node_ip());
         match self.membership.settings.transport {
             Transport::Vxlan { port, vni } => mesh.vxlan = Some(Vxlan { port, vni }),
             Transport::Wireguard { port } => mesh.wireguard_port = Some(port),
@@ -203,6 +207,11 @@ impl NodeSetup<'_> {
         let state = format!("{LACKS_RUNTIME}: {}", why.unwrap_or_default());
         Report::LacksRuntime(state.clone()).send();
         state
+    }
+
+    /// The node's present addresses.
+    pub(crate) fn node_ip(&self) -> Ips {
+        *self.node_ip.borrow()
     }
 
     fn has_plugin(&self) -> bool {

@@ -146,7 +146,8 @@ pub fn kubelet(args: &flags::Kubelet) -> anyhow::Result<()> {
         let kubelet = Kubelet {
             flags,
             name: &name,
-            node_ip: node_addresses(ranges, flags.node_ip)?,
+            node_ip: tokio::sync::watch::channel(node_addresses(ranges, flags.node_ip)?).1,
+            external_ip: tokio::sync::watch::channel(components::node::given_external_ips(flags)).1,
             is_master: false,
             is_hardened,
             ranges,

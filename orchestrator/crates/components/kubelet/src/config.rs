@@ -5,9 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PodSpec, SeccompProfile};
+use tokio::sync::watch;
 
 use crate::eviction::{Policy, Signal};
-use crate::{CredentialStatus, Dns, NodeOptions, Rotated, ServerTls, ShutdownGracePeriods};
+use crate::{
+    CredentialStatus, Dns, ExternalIps, NodeOptions, Rotated, ServerTls, ShutdownGracePeriods,
+};
 use base::disk::Disk;
 use container_runtime::ImageService;
 use controller_runtime::view::{Service, ServicePort};
@@ -22,8 +25,10 @@ use pod_volumes::copies::{self, FreeSpace};
 pub struct Config {
     /// This node's name.
     pub node_name: String,
-    /// This node's addresses, as others reach it.
-    pub node_ip: Ips,
+    /// This node's addresses at its own site. Without a sender they never change.
+    pub node_ip: watch::Receiver<Ips>,
+    /// This node's addresses as other sites see them, if a NAT is between.
+    pub external_ip: watch::Receiver<Option<ExternalIps>>,
     /// The directory that holds `pods`, `images` and `kubelet`.
     pub data_dir: PathBuf,
     /// The directory of the containers' logs, usually `/var/log/pods`.
@@ -71,6 +76,11 @@ pub struct Config {
 }
 
 impl Config {
+    /// This node's present addresses.
+    pub(crate) fn node_ip(&self) -> Ips {
+        *self.node_ip.borrow()
+    }
+
     /// The server's certificates after the latest rotation.
     pub(crate) fn current_tls(&self) -> ServerTls {
         self.rotated.tls.borrow().as_ref().unwrap_or(&self.tls).clone()
@@ -142,7 +152,7 @@ impl Config {
 
     pub(crate) fn for_stats(&self, images: Arc<dyn ImageService>) -> pod_stats::Config {
         pod_stats::Config {
-            node_ip: self.node_ip.primary(),
+            node_ip: self.node_ip().primary(),
             node_name: self.node_name.clone(),
             data_dir: self.data_dir.clone(),
             log_dir: self.log_dir.clone(),

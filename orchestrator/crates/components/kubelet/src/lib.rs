@@ -58,7 +58,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use config::{Config, PodOptions, RouteUsage};
 pub use kept_logs::ACCESS_LOG_DIR;
-pub use node::NodeOptions;
+pub use node::{ExternalIps, NodeOptions};
 pub use own_metrics::CredentialStatus;
 pub use peers::CONTROL_PLANE;
 pub use pod_spec::sysctls::SysctlPattern;

@@ -19,6 +19,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+pub use self::addresses::ExternalIps;
+use self::addresses::OwnAddresses;
 pub(super) use self::allocatable::{allocatable, capacity};
 pub(super) use self::configz::configz;
 pub use self::options::NodeOptions;
@@ -113,6 +115,8 @@ async fn keep_status(
     let mut pressures = shared.node.evictions.pressures.subscribe();
     let mut machine_size = allocatable::cpu_and_memory(shared);
     let mut devices = shared.devices.changes();
+    let mut node_ip = shared.config.node_ip.clone();
+    let mut external_ip = shared.config.external_ip.clone();
     let mut ticks = tokio::time::interval(HEARTBEAT);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     shared.cluster.nodes.synced().await;
@@ -132,6 +136,8 @@ async fn keep_status(
                 Ok(()) = nodes.changed() => {}
                 Ok(()) = pressures.changed() => {}
                 Ok(()) = devices.changed() => {}
+                Ok(()) = node_ip.changed() => {}
+                Ok(()) = external_ip.changed() => {}
                 Ok(()) = problem.changed() => break,
                 () = shared.node.shutting_down.cancelled(), if !shutting_down => {}
                 () = shared.node.image_pulled.notified() => if list_images(shared).await != images {
@@ -168,9 +174,14 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
     node.status.allocatable == allocatable(&shared.config.node, usable)
         && devices.all.iter().all(|(name, count)| node.status.capacity.get(name) == Some(count))
         && node.condition("Ready").is_some_and(|condition| condition.status == ready)
-        && addresses::are_current(node, shared.config.node_ip)
+        && own_addresses(shared).are_current(node)
         && Pressure::ALL.iter().all(shows)
         && super::peers::is_labelled(node, &shared.config.network)
+}
+
+fn own_addresses(shared: &Shared) -> OwnAddresses {
+    let external = *shared.config.external_ip.borrow();
+    OwnAddresses { internal: shared.config.node_ip(), external }
 }
 
 /// Why the node is not ready, if so.
@@ -217,6 +228,7 @@ async fn create_or_update(shared: &Shared, marks: &[Mark]) -> Result<(), Status>
     let actor = &shared.cluster.actor;
     let name = &shared.config.node_name;
     let key = Key::cluster(name);
+    let addresses = own_addresses(shared);
     let describe = |node: &mut Object| {
         for (name, value) in
             labels(name).into_iter().chain(super::peers::label(&shared.config.network))
@@ -224,7 +236,7 @@ async fn create_or_update(shared: &Shared, marks: &[Mark]) -> Result<(), Status>
             node.set_label(name, value);
         }
         marks::apply(node, &shared.config.node, marks);
-        addresses::annotate(node, shared.config.node_ip);
+        addresses.annotate(node);
         super::local_volumes::announce(node, &shared.config.data_dir);
         // The masters give the ranges; only a kubelet that was started by hand brings its own.
         if node.text("/spec/podCIDR").is_none() {
@@ -263,7 +275,7 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
             &shared.config.data_dir,
             shared.devices.counts(),
         );
-        addresses::report(node, shared.config.node_ip);
+        own_addresses(shared).report(node);
         node.set("/status/daemonEndpoints", json!({"kubeletEndpoint": {"Port": port}}));
         node.set("/status/nodeInfo", node_info(&shared.runtime.version()));
         report_features(node, &shared.runtime.features());

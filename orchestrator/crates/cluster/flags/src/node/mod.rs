@@ -4,7 +4,7 @@ mod resources;
 mod pods;
 mod logs;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::ensure;
@@ -28,6 +28,10 @@ pub struct NodeFlags {
     /// 192.0.2.1,2001:db8::1 [default: those of the interface with the default route]
     #[arg(long, value_name = "IP")]
     pub node_ip: Option<Ips>,
+    /// Public address that leads to this machine through a NAT; with dual stack also two [default:
+    /// on a master, the address at which nodes reach it]
+    #[arg(long, value_name = "IP", value_parser = external_ips)]
+    pub node_external_ip: Option<Ips>,
     /// Port of the node agent (kubelet), which serves logs, exec and metrics
     #[arg(long, value_name = "PORT", default_value_t = 10250)]
     pub kubelet_port: u16,
@@ -75,6 +79,21 @@ impl NodeFlags {
     /// Where the kubelet listens in a cluster without IPv6.
     pub fn kubelet_address(&self) -> SocketAddr {
         (Ipv4Addr::UNSPECIFIED, self.kubelet_port).into()
+    }
+}
+
+fn external_ips(text: &str) -> Result<Ips, String> {
+    let addresses: Ips = text.parse()?;
+    let is_routed = |address: IpAddr| {
+        let is_on_link = match address {
+            IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
+            IpAddr::V6(address) => address.is_unicast_link_local(),
+        };
+        !(is_on_link || address.is_unspecified() || address.is_loopback() || address.is_multicast())
+    };
+    match addresses.iter().find(|address| !is_routed(address.to_canonical())) {
+        Some(address) => Err(format!("other sites cannot reach a machine at {address}")),
+        None => Ok(addresses),
     }
 }
 

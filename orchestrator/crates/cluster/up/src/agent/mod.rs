@@ -31,7 +31,7 @@ use pki::jwt::SigningKeys;
 
 use self::credentials::Renewal;
 use self::holder::Claim;
-use crate::components::node::NodeKeys;
+use crate::components::node::{NodeKeys, given_external_ips};
 use crate::components::stages::Stages;
 use crate::components::task_report::{self, Destination};
 use crate::node::NodeSetup;
@@ -113,7 +113,8 @@ impl<'a> Agent<'a> {
             config,
             membership: &membership,
             footprint: &self.footprint,
-            node_ip: watch.node_ip,
+            node_ip: tokio::sync::watch::channel(watch.node_ip).1,
+            external_ip: tokio::sync::watch::channel(given_external_ips(&config.flags.node)).1,
             keys: node_keys(&credentials, &renewal),
             masters: Some(guarded.with_own_connection()),
             routes: None,

@@ -58,7 +58,7 @@ async fn apply(
 ) -> anyhow::Result<()> {
     let data_dir = &setup.config.data_dir;
     let name = &setup.config.node_name;
-    join::renew(data_dir, name, &[setup.node_ip.primary()]).await?;
+    join::renew(data_dir, name, &[setup.node_ip().primary()]).await?;
     let Credentials { ca, client_certificate, serving_certificate, key } =
         Credentials::read(data_dir)?;
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 use api::{IpRanges, Ips};
 use controller_runtime::Context;
@@ -14,7 +15,7 @@ use host::footprint::Footprint;
 use host::ranges::Ranges;
 use images::Sources;
 use join::security::SECCOMP_LABEL;
-use kubelet::{CONTROL_PLANE, Dns, ServerTls, ShutdownHandle, TeardownConfig};
+use kubelet::{CONTROL_PLANE, Dns, ExternalIps, ServerTls, ShutdownHandle, TeardownConfig};
 use pki::Pki;
 use pki::jwt::SigningKeys;
 use pod_network::{ChainOptions, CniOptions, MeshOptions, NetworkConfig};
@@ -63,11 +64,17 @@ impl NodeKeys {
     }
 }
 
+/// The external addresses that `--node-external-ip` gives.
+pub(crate) fn given_external_ips(flags: &NodeFlags) -> Option<ExternalIps> {
+    flags.node_external_ip.map(|addresses| ExternalIps { addresses, is_public: true })
+}
+
 /// What the kubelet is started with.
 pub(crate) struct Kubelet<'a> {
     pub(crate) flags: &'a NodeFlags,
     pub(crate) name: &'a str,
-    pub(crate) node_ip: Ips,
+    pub(crate) node_ip: watch::Receiver<Ips>,
+    pub(crate) external_ip: watch::Receiver<Option<ExternalIps>>,
     pub(crate) is_master: bool,
     /// Whether the cluster has the profile `hardened`.
     pub(crate) is_hardened: bool,
@@ -106,6 +113,7 @@ impl Kubelet<'_> {
         let config = kubelet::Config {
             node_name: self.name.to_owned(),
             node_ip: self.node_ip,
+            external_ip: self.external_ip,
             data_dir: stage.data_dir.clone(),
             log_dir: LOG_DIR.into(),
             cgroup_root: self.footprint.cgroup_root.clone(),

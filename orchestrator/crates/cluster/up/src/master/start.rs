@@ -23,7 +23,7 @@ use super::settings::Follower;
 use super::{exposure, federating, pushed_images, range_change, reserve, tunnels, vip};
 use crate::components::api_server::{ApiServer, OnMaster};
 use crate::components::control_plane::{Controllers, start_scheduler};
-use crate::components::node::{NodeKeys, withdraw_dns};
+use crate::components::node::{NodeKeys, given_external_ips, withdraw_dns};
 use crate::components::stages::Stages;
 use crate::components::task_report::{self, Destination};
 use crate::components::{Stage, access, new_registry, wait_until};
@@ -292,7 +292,16 @@ impl Setup<'_> {
     pub(super) fn node(&self) -> anyhow::Result<NodeSetup<'_>> {
         let Self { config, membership, footprint, node_ip, pki, .. } = *self;
         let keys = NodeKeys { rotated: self.keys.kubelet.clone(), ..NodeKeys::of_master(pki)? };
-        Ok(NodeSetup { config, membership, footprint, node_ip, keys, masters: None, routes: None })
+        Ok(NodeSetup {
+            config,
+            membership,
+            footprint,
+            node_ip: tokio::sync::watch::channel(node_ip).1,
+            external_ip: tokio::sync::watch::channel(given_external_ips(&config.flags.node)).1,
+            keys,
+            masters: None,
+            routes: None,
+        })
     }
 }
 

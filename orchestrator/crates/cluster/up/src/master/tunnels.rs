@@ -24,7 +24,7 @@ pub(super) fn start(
     node.start_tunnel(stage, &client, port);
 
     let slices: Cache<EndpointSlice> = context.caches.get();
-    let own = node.node_ip.primary();
+    let own = node.node_ip().primary();
     let changed = changes(&slices);
     stage.tasks.spawn_transient(Box::pin(async move {
         let key = Key::namespaced("default", "kubernetes");

@@ -6,9 +6,26 @@
 
 use serde_json::{Value, json};
 
-use api::kinds::node::{BUILT_IN_PROVIDER, PROVIDED_NODE_IP};
+use api::kinds::node::{BUILT_IN_PROVIDER, PROVIDED_NODE_IP, PUBLIC_IP};
+use api::object::escape;
 use api::{Ips, Object};
 use controller_runtime::view::Node;
+
+/// A node's addresses beyond a NAT.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExternalIps {
+    /// The Node's `ExternalIP`s.
+    pub addresses: Ips,
+    /// Connections to them reach this machine, so load balancers may publish them.
+    pub is_public: bool,
+}
+
+/// The addresses that the Node should have.
+#[derive(Clone, Copy)]
+pub(super) struct OwnAddresses {
+    pub(super) internal: Ips,
+    pub(super) external: Option<ExternalIps>,
+}
 
 fn belongs_to_cloud(provider_id: &str, annotation: Option<&str>) -> bool {
     let provider = provider_id.split_once("://");
@@ -20,39 +37,60 @@ fn is_clouds(node: &Object) -> bool {
     belongs_to_cloud(provider_id, node.annotation(PROVIDED_NODE_IP))
 }
 
-fn internal_ips(own: Ips) -> impl Iterator<Item = Value> {
-    own.iter().map(|address| json!({"type": "InternalIP", "address": address}))
+fn entries(kind: &str, addresses: Option<Ips>) -> impl Iterator<Item = Value> {
+    let addresses = addresses.into_iter().flat_map(Ips::iter);
+    addresses.map(move |address| json!({"type": kind, "address": address}))
 }
 
-fn lists(addresses: &[Value], own: Ips) -> bool {
-    addresses.iter().any(|entry| entry["address"] == own.primary().to_string())
-}
-
-/// Tells a cloud's controller the node's own addresses.
-pub(super) fn annotate(node: &mut Object, own: Ips) {
-    if is_clouds(node) {
-        node.set_annotation(PROVIDED_NODE_IP, &own.to_string());
+impl OwnAddresses {
+    /// Tells a cloud's controller the node's own addresses, and load balancers its public ones.
+    pub(super) fn annotate(self, node: &mut Object) {
+        if is_clouds(node) {
+            node.set_annotation(PROVIDED_NODE_IP, &self.internal.to_string());
+        }
+        match self.public() {
+            Some(public) => node.set_annotation(PUBLIC_IP, &public),
+            None => drop(node.remove(&format!("/metadata/annotations/{}", escape(PUBLIC_IP)))),
+        }
     }
-}
 
-/// Writes the addresses. A cloud's list is replaced only if the machine has moved since.
-pub(super) fn report(node: &mut Object, own: Ips) {
-    if is_clouds(node) && lists(node.items("/status/addresses"), own) {
-        return;
+    /// Writes the addresses. A cloud's list is replaced only if the machine has moved since.
+    pub(super) fn report(self, node: &mut Object) {
+        if is_clouds(node) && self.is_among(node.items("/status/addresses")) {
+            return;
+        }
+        let host_name = json!({"type": "Hostname", "address": node.name()});
+        node.set("/status/addresses", self.entries().chain([host_name]).collect::<Value>());
     }
-    let host_name = json!({"type": "Hostname", "address": node.name()});
-    node.set("/status/addresses", Vec::from_iter(internal_ips(own).chain([host_name])));
-}
 
-/// Whether [`annotate`] and [`report`] have nothing to correct.
-pub(super) fn are_current(node: &Node, own: Ips) -> bool {
-    let annotation = node.meta.annotation(PROVIDED_NODE_IP);
-    if belongs_to_cloud(&node.spec.provider_id, annotation) {
-        return annotation == Some(&own.to_string()) && lists(&node.status.addresses, own);
+    /// Whether [`Self::annotate`] and [`Self::report`] have nothing to correct.
+    pub(super) fn are_current(self, node: &Node) -> bool {
+        if node.meta.annotation(PUBLIC_IP) != self.public().as_deref() {
+            return false;
+        }
+
+        let annotation = node.meta.annotation(PROVIDED_NODE_IP);
+        if belongs_to_cloud(&node.spec.provider_id, annotation) {
+            return annotation == Some(&self.internal.to_string())
+                && self.is_among(&node.status.addresses);
+        }
+        let is_ip = |entry: &&Value| entry["type"] == "InternalIP" || entry["type"] == "ExternalIP";
+        node.status.addresses.iter().filter(is_ip).cloned().eq(self.entries())
     }
-    let internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");
-    let expected: Vec<_> = internal_ips(own).collect();
-    internal.take(expected.len()).eq(&expected)
+
+    fn entries(self) -> impl Iterator<Item = Value> {
+        let external = self.external.map(|external| external.addresses);
+        entries("InternalIP", Some(self.internal)).chain(entries("ExternalIP", external))
+    }
+
+    fn public(self) -> Option<String> {
+        let public = self.external.filter(|external| external.is_public);
+        public.map(|public| public.addresses.to_string())
+    }
+
+    fn is_among(self, entries: &[Value]) -> bool {
+        entries.iter().any(|entry| entry["address"] == self.internal.primary().to_string())
+    }
 }
 
 #[cfg(test)]
@@ -72,18 +110,23 @@ mod tests {
             ("hcloud://7", "203.0.113.8", false),
             ("orchestrator://n1", "203.0.113.7", false),
         ] {
-            let own: Ips = own.parse().unwrap();
+            let own = OwnAddresses { internal: own.parse().unwrap(), external: None };
             let node = json!({"metadata": {"name": "n1"}, "spec": {"providerID": provider},
                 "status": {"addresses": of_cloud}});
             let mut node = Object::from_value(node).unwrap();
             let view = |node: &Object| serde_json::from_value(node.as_value().clone()).unwrap();
-            assert!(!are_current(&view(&node), own));
+            assert!(!own.are_current(&view(&node)));
 
-            annotate(&mut node, own);
-            report(&mut node, own);
-            assert_eq!(node["status"]["addresses"] == of_cloud, stays, "{provider} {own}");
-            assert!(are_current(&view(&node), own));
-            assert_eq!(addresses_of(&view(&node)), Some(own));
+            own.annotate(&mut node);
+            own.report(&mut node);
+            assert_eq!(
+                node["status"]["addresses"] == of_cloud,
+                stays,
+                "{provider} {}",
+                own.internal
+            );
+            assert!(own.are_current(&view(&node)));
+            assert_eq!(addresses_of(&view(&node)), Some(own.internal));
         }
     }
 }

@@ -31,7 +31,7 @@ pub(crate) fn read_record(pod_dir: &Path) -> Option<Object> {
 pub(super) async fn write_record(pod: &ManagedPod, spec: &PodSpec) -> Result<(), String> {
     let mut record = Object::clone(pod.object());
     record.set("/spec", json!(spec));
-    record.set("/status/hostIP", pod.shared().config.node_ip.primary().to_string());
+    record.set("/status/hostIP", pod.shared().config.node_ip().primary().to_string());
     write_file(pod, RECORD_FILE, record.as_value().to_string()).await
 }
 

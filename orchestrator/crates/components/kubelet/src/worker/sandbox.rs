@@ -106,7 +106,7 @@ impl Sandbox {
     /// The pod's addresses, which are the node's in the host's network.
     pub(super) fn pod_ip(&self, pod: &ManagedPod) -> Option<Ips> {
         if pod.host_network() {
-            return Some(pod.shared().config.node_ip);
+            return Some(pod.shared().config.node_ip());
         }
         self.address
     }
@@ -603,7 +603,7 @@ async fn prepare_cgroup_and_etc(
     let limits = shared.config.pods.pod_limits(PodLimits::of(pod.spec()));
     let pages = huge_pages::of_pod(pod.spec(), huge_page_sizes());
     let pod = pod.allocated().clone();
-    let address = address.unwrap_or(shared.config.node_ip);
+    let address = address.unwrap_or_else(|| shared.config.node_ip());
     let resolv_conf = shared.network.resolv_conf();
 
     run_blocking(move || {
