@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use super::Authorizer;
 use crate::machines::has_joined;
+use api::kinds::node::PROVIDED_NODE_IP;
 use api::kinds::{NAMESPACE, NODE, POD};
 use api::validate::error::text;
 use api::{IpRange, Key, Object, Status, WIREGUARD_KEY};
@@ -75,27 +76,37 @@ impl Authorizer {
                 None => return Ok(Some(format!("declare the {kind} {address:?}"))),
             }
         }
-        if added.is_empty() {
+        let held = before.map(own_addresses).unwrap_or_default();
+        let mut claimed = own_addresses(node);
+        claimed.retain(|ip| !held.contains(ip));
+        if added.is_empty() && claimed.is_empty() {
             return Ok(None);
         }
+
         let refusal = |ip: &IpAddr, why: &str| Some(format!("declare the address {ip}: {why}"));
         let mut reserved = self.cluster_ranges().await?;
-        if let Some(settings) = &reserved.settings {
-            reserved.masters = self.master_addresses(settings).await?;
-        }
         if let Some((ip, why)) = added.iter().find_map(|ip| Some((ip, reserved.why(*ip)?))) {
             return Ok(refusal(ip, why));
         }
+
+        if let Some(settings) = &reserved.settings {
+            // WireGuard tells machines apart by their keys, so two sites may use one address.
+            if matches!(settings.transport, Transport::Wireguard { .. }) {
+                return Ok(None);
+            }
+            reserved.masters = self.master_addresses(settings).await?;
+        }
+        if let Some((ip, why)) = claimed.iter().find_map(|ip| Some((ip, reserved.why(*ip)?))) {
+            return Ok(refusal(ip, why));
+        }
         let taken = |other: &Object| {
-            let held = other.items("/status/addresses").iter();
-            let mut held = held.filter_map(|entry| parse_ip(text(entry, "address")));
-            let ip = held.find(|ip| added.contains(ip))?;
+            let ip = own_addresses(other).into_iter().find(|ip| claimed.contains(ip))?;
             if !keeps_addresses(other) {
                 return None;
             }
             refusal(&ip, &format!("node {:?} has it", other.name()))
         };
-        self.find_in_other_nodes(node.name(), &added, taken).await
+        self.find_in_other_nodes(node.name(), &claimed, taken).await
     }
 
     async fn of_pod_ips(
@@ -245,6 +256,19 @@ impl Reserved {
             self.masters.contains(&ip).then_some("a master has it")
         }
     }
+}
+
+/// The addresses at which others may look for the node itself. An `ExternalIP` is none of them, since
+/// machines behind one NAT share it, unless the node offers it in place of an `InternalIP`.
+fn own_addresses(node: &Object) -> Vec<IpAddr> {
+    let entries = node.items("/status/addresses");
+    let has_internal = entries.iter().any(|entry| entry["type"] == "InternalIP");
+    let provided = node.annotation(PROVIDED_NODE_IP).unwrap_or_default();
+    let own = entries.iter().filter(|entry| {
+        let is_provided = provided.split(',').any(|ip| entry["address"] == ip);
+        entry["type"] != "ExternalIP" || !has_internal || is_provided
+    });
+    own.filter_map(|entry| parse_ip(text(entry, "address"))).collect()
 }
 
 /// A node that has fallen silent may have lost its address to another, as by DHCP.

@@ -9,6 +9,16 @@ use api::{IpRange, Status};
 use join::Settings;
 use registry::{Attempt, codec};
 
+/// The ranges that every machine needs for itself.
+const SPECIAL_RANGES: [(&str, &str); 6] = [
+    ("loopback", "127.0.0.0/8"),
+    ("loopback", "::1/128"),
+    ("link-local", "169.254.0.0/16"),
+    ("link-local", "fe80::/10"),
+    ("multicast", "224.0.0.0/4"),
+    ("multicast", "ff00::/8"),
+];
+
 impl Authorizer {
     /// Checks the ranges that a write adds to a ServiceCIDR, whoever the writer is.
     pub(super) async fn check_service_ranges(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
@@ -41,6 +51,14 @@ impl Authorizer {
     ) -> Result<Option<String>, Status> {
         if settings.cluster_cidr.overlaps(range) {
             return Ok(Some(format!("the pod range {}", settings.cluster_cidr)));
+        }
+
+        // Earlier releases have taken any `--service-cidr`.
+        let is_configured = settings.service_cidr.iter().any(|own| own == range);
+        for (name, special) in SPECIAL_RANGES {
+            if !is_configured && range.overlaps(special.parse().expect("a range")) {
+                return Ok(Some(format!("the {name} range {special}")));
+            }
         }
 
         let masters = self.master_addresses(settings).await?;

@@ -14,7 +14,9 @@ use crate::route::Target;
 use api::kinds::{NODE, POD, SERVICE};
 use api::{Key, Object, Status};
 use base::tls::unverified;
+use join::{Settings, Transport};
 use registry::Registry;
+use registry::codec::store_error;
 use registry::dial::{Endpoint, Tls};
 
 pub(super) async fn find(server: &Server, target: &Target) -> Result<Backend, Status> {
@@ -43,15 +45,18 @@ pub(super) async fn find(server: &Server, target: &Target) -> Result<Backend, St
         }
         ("services", Some(namespace)) => endpoint(registry, namespace, name, port).await?,
         ("nodes", None) => {
-            let kubelet =
-                Backend::kubelet(server, &registry.get(&NODE, &Key::cluster(name)).await?)?;
-            let ip = kubelet.endpoint.address.ip();
+            let node = registry.get(&NODE, &Key::cluster(name)).await?;
+            let kubelet = Backend::kubelet(server, &node)?;
             let own = kubelet.endpoint.address.port();
             let own = i64::from(own);
             match number(own)? {
                 // Its certificate says that it is the kubelet, whatever its address.
                 port if port == own => return Ok(kubelet),
-                port => (Host { ip: allowed(Some(ip))?, node: kubelet.endpoint.node }, port),
+                port => {
+                    let link = link_address(registry, &node).await?;
+                    let ip = allowed(link.or_else(|| Some(kubelet.endpoint.address.ip())))?;
+                    (Host { ip, node: kubelet.endpoint.node }, port)
+                }
             }
         }
         _ => return Err(Status::no_such_path()),
@@ -64,6 +69,18 @@ pub(super) async fn find(server: &Server, target: &Target) -> Result<Backend, St
     let address = (ip, u16::try_from(port).map_err(|_| invalid())?).into();
     let tls = || Tls { connector: unverified::client().into(), name: ip.into(), verifies: false };
     Ok(Backend { endpoint: Endpoint { address, node }, tls: https.then(tls) })
+}
+
+/// The node's link address, if the cluster has WireGuard. Its private one may then lead to another
+/// machine, and is not that of its `hostNetwork` pods.
+async fn link_address(registry: &Registry, node: &Object) -> Result<Option<IpAddr>, Status> {
+    let settings = Settings::read(registry.store()).await.map_err(|error| store_error(&error))?;
+    match settings.map(|settings| settings.transport) {
+        Some(Transport::Wireguard { .. }) => {
+            Ok(join::declared_ranges(node).next().and_then(|range| range.nth(1)))
+        }
+        _ => Ok(None),
+    }
 }
 
 /// `[SCHEME:]NAME[:PORT]`: whether it is HTTPS, the name, the port.
