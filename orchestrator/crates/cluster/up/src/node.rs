@@ -169,6 +169,8 @@ impl NodeSetup<'_> {
                 StoreConfig::Embedded(listen) if has_store => Some(listen.address),
                 _ => None,
             },
+            bound_api: Some(self.config.api)
+                .filter(|api| self.is_master() && host::addresses::is_specific(api.ip())),
             api_vip: settings.api_vip,
         }
     }

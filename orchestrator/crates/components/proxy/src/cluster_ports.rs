@@ -38,6 +38,8 @@ pub struct ClusterPorts {
     pub store_peers: Option<u16>,
     /// Where the store of this master listens for clients.
     pub store_clients: Option<SocketAddr>,
+    /// Where the API server of this master listens, if not at all addresses.
+    pub bound_api: Option<SocketAddr>,
     /// The address that the masters share.
     pub api_vip: Option<IpAddr>,
 }
@@ -274,6 +276,7 @@ mod tests {
             vxlan: Some(8472),
             store_peers: Some(2380),
             store_clients: Some(([127, 0, 0, 1], 2379).into()),
+            bound_api: None,
             api_vip: Some([192, 0, 2, 4].into()),
         };
         Conflicts::new(ports, true, "10.96.0.0/12".parse().expect("a range"), slices, nodes)
@@ -370,7 +373,7 @@ mod tests {
         slice.set_annotation(SHARE_PORTS, "kube-system,traefik");
         let mut conflicts = conflicts();
         conflicts.slices.put(serde_json::from_value(slice.into_value()).expect("a slice"));
-        conflicts.ingress = ServedPorts::new(&conflicts.slices, "here", &[[192, 0, 2, 1].into()]);
+        conflicts.ingress = ServedPorts::new(&conflicts.slices, |server| server.node != "there");
         conflicts
     }
 

@@ -1,7 +1,8 @@
 //! The desired state of the table, and the caches that it is computed from.
 //!
 //! Besides the Services, the plan holds the host ports of this node's pods, and on a node that is
-//! no master the way to the ingress proxies. Both are planned like Services with node ports.
+//! no master the way to the ingress proxies. Both are planned like Services with node ports. Under
+//! WireGuard it also holds the ports at machines' addresses that lead to or from the link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,7 +22,7 @@ use super::relay::Relays;
 use super::reservations::{IngressPorts, Port, Reservations};
 use super::to_ingress::{Proxies, runs_on};
 use super::view::{self, Place};
-use super::{COMPONENT, Config, DirtySet, conntrack};
+use super::{COMPONENT, Config, DirtySet, conntrack, to_api};
 use api::{HasFamily as _, IpFamily, Ips, Key, cluster_dns};
 use controller_runtime::exposure::{self, IngressServer, ReservedPorts};
 use controller_runtime::view::discovery::EndpointSlice;
@@ -31,6 +32,8 @@ use controller_runtime::{Cache, Context, Severity};
 /// The dirty-set name of the reserved ports, and the plan's name of the way to the ingress proxies.
 /// A Service's name has a slash.
 pub(super) const PORTS: &str = "ports";
+/// The plan's name of the ports that lead to or from the link. They change with [`PORTS`].
+const LINK: &str = "link";
 /// The dirty-set name of the addresses of masters and nodes.
 const ADDRESSES: &str = "addresses";
 /// Marks a Service that another proxy implements.
@@ -54,6 +57,7 @@ pub(super) struct DesiredState {
     conflicts: Conflicts,
     pub(super) reserved: watch::Sender<ReservedPorts>,
     to_ingress: Planned,
+    over_link: Planned,
     relays: Relays,
     pub(super) plan: Arc<Plan>,
 }
@@ -82,6 +86,7 @@ impl DesiredState {
             reservations: Reservations::new(cluster_ports, has_ipv6),
             reserved: watch::Sender::default(),
             to_ingress: Planned::default(),
+            over_link: Planned::default(),
             relays: Relays::default(),
             plan: Arc::default(),
             context,
@@ -112,7 +117,10 @@ impl DesiredState {
                 return;
             }
             marks.add(PORTS.to_owned());
-            if change.old.and_then(|old| old.zone()) != change.new.and_then(|new| new.zone()) {
+            let [old, new] = [change.old, change.new].map(|node| {
+                (node.and_then(|node| node.zone()), node.and_then(|node| nat_of(node)))
+            });
+            if old != new {
                 services.keys().iter().for_each(|key| marks.add(key.to_string()));
             }
         });
@@ -124,6 +132,9 @@ impl DesiredState {
             let servers = IngressServer::all(&slices, &nodes);
             if change.sides().any(|node| servers.iter().any(|server| runs_on(server, node))) {
                 marks.add(PORTS.to_owned());
+            }
+            if change.sides().any(|node| cluster_ports::is_master(node)) {
+                marks.add(to_api::SERVICE.to_owned());
             }
         });
 
@@ -179,8 +190,8 @@ impl DesiredState {
     /// others.
     pub(super) fn update(&mut self, mut dirty: BTreeSet<String>) -> Changes {
         let node = self.own_node.get(&Key::cluster(&self.config.node_name));
-        let addresses = node.as_deref().map(cluster_ports::addresses_of).unwrap_or_default();
-        self.conflicts.ingress = ServedPorts::new(&self.slices, &self.config.node_name, &addresses);
+        self.conflicts.ingress =
+            ServedPorts::new(&self.slices, |server| self.is_here(server, node.as_deref()));
         if dirty.remove(ADDRESSES) {
             dirty.append(&mut self.conflicts.dependents);
         }
@@ -199,7 +210,7 @@ impl DesiredState {
         }
         if reserve {
             self.reserve(node.as_deref());
-            dirty.insert(PORTS.to_owned());
+            dirty.extend([PORTS, LINK].map(str::to_owned));
         }
 
         let mut present = Vec::new();
@@ -209,11 +220,16 @@ impl DesiredState {
             logging::warn!(%error, "cannot see which node ports other clusters forward");
             None
         });
+        let nat = node.as_deref().and_then(nat_of);
         for name in dirty {
             let found = self.lookup(&name, node.as_deref().and_then(Node::zone));
             self.report_health(&name, found.as_ref().map_or(&[], |(_, slices)| slices));
             match found {
+                Some(planned) if name == LINK => present.push((name, planned)),
                 Some((mut service, slices)) => {
+                    if let Some((external, private)) = nat {
+                        service.serve_behind_nat(external, private);
+                    }
                     // While dual stack is turned on, objects may have a family before this node.
                     service.retain_families(|family| self.has_family(family));
                     if let Some(others) = &mut neighbours {
@@ -240,6 +256,14 @@ impl DesiredState {
         self.config.cluster_cidr.get(family).is_some()
     }
 
+    /// Whether an ingress proxy runs on this machine, whose Node is `own`.
+    fn is_here(&self, server: &IngressServer, own: Option<&Node>) -> bool {
+        // Under WireGuard a master at another site may have this node's address.
+        let address_tells = !self.config.has_wireguard || server.node.is_empty();
+        server.node == self.config.node_name
+            || address_tells && internal_ips(own).contains(&server.address)
+    }
+
     /// Whether a port is in use. No event tells when it becomes free.
     pub(super) fn waits_for_port(&self) -> bool {
         !self.reserved.borrow().refused.is_empty()
@@ -255,11 +279,12 @@ impl DesiredState {
 
         let mut addresses = internal_ips(node);
         addresses.retain(|address| self.has_family(address.family()));
-        let is_here = |server: &IngressServer| addresses.contains(&server.address);
+        let is_here = |server: &IngressServer| self.is_here(server, node);
         let forwards =
             !self.config.is_master && !addresses.is_empty() && !servers.iter().any(is_here);
-        servers.retain(|server| forwards && server.is_shared);
-        let mut forwarded = ports(&servers);
+        servers.retain(|server| server.is_shared);
+        let targets = if forwards { &servers[..] } else { &[] };
+        let mut forwarded = ports(targets);
         forwarded.retain(|port| !self.host_ports.has(*port, &self.conflicts.ingress));
 
         // Other cloud controllers use the same finalizer, and need none of the node's ports.
@@ -271,7 +296,7 @@ impl DesiredState {
         self.reserved.send_modify(|report| self.reservations.sync(balanced, &ingress, report));
 
         let has_wireguard = self.config.has_wireguard;
-        let proxies = Proxies { servers: &servers, nodes: &self.nodes, has_wireguard };
+        let proxies = Proxies { servers: targets, nodes: &self.nodes, has_wireguard };
         let mut relayed = BTreeMap::new();
         if proxies.need_relay() {
             let ports = self.reservations.forwarded();
@@ -280,6 +305,28 @@ impl DesiredState {
         self.relays.set(relayed);
         self.to_ingress = proxies.translated(addresses, &self.reserved.borrow());
         self.to_ingress.0.ports.retain(|port| !self.relays.has(port.port));
+
+        self.over_link = match node {
+            Some(node) if has_wireguard => self.plan_link(node, &servers),
+            _ => Planned::default(),
+        };
+    }
+
+    /// Plans the ports at machines' addresses that lead to or from the link.
+    fn plan_link(&self, own: &Node, servers: &[IngressServer]) -> Planned {
+        let mut slices = Vec::new();
+        // Another controller that shares the ports has its own frontends at these addresses.
+        if !self.conflicts.ingress.are_shared() {
+            let proxies = Proxies { servers, nodes: &self.nodes, has_wireguard: true };
+            slices = proxies.published(own, |port| self.relays.has(port));
+        }
+        let bound_api = self.config.cluster_ports.bound_api;
+        slices.extend(bound_api.and_then(|socket| to_api::to_bound_socket(own, socket)));
+
+        let ports = slices.iter().flat_map(|slice| slice.ports.clone()).collect();
+        let mut service = plan::Service { ports, ..plan::Service::default() };
+        service.retain_families(|family| self.has_family(family));
+        (service, slices)
     }
 
     /// Gives a Service's health check node port the number of ready endpoints on this node.
@@ -366,6 +413,9 @@ impl DesiredState {
         if name == PORTS {
             return Some(self.to_ingress.clone());
         }
+        if name == LINK {
+            return Some(self.over_link.clone());
+        }
         if let Some(pod) = self.host_ports.get(name) {
             return pod.map(|(service, slice)| (service, vec![slice]));
         }
@@ -391,6 +441,10 @@ impl DesiredState {
             // Queries stay on this node; only the port of the metrics follows its slice.
             slices.retain(|slice| slice.ports.iter().all(|port| port.name == "metrics"));
             slices.push(view::dns_server(socket));
+        }
+        if name == to_api::SERVICE && self.config.has_wireguard && !self.config.is_master {
+            let nodes = self.nodes.list();
+            slices.iter_mut().for_each(|slice| to_api::lead_over_link(slice, &nodes));
         }
         Some((view::service(&service), slices))
     }
@@ -444,6 +498,11 @@ fn balanced_ports(service: &Service) -> Vec<Port> {
         Some((Protocol::parse(Some(&port.protocol))?, u16::try_from(port.port).ok()?))
     };
     service.spec.ports.iter().filter_map(port).collect()
+}
+
+/// A node's external addresses, and the private ones to which a NAT translates them.
+fn nat_of(node: &Node) -> Option<(Ips, Ips)> {
+    exposure::external_addresses_of(node).zip(exposure::addresses_of(node))
 }
 
 /// A node's first InternalIP of each family.

@@ -2,7 +2,6 @@
 //! one would get all those hosts, so only the namespaces that the proxies list may. Pure.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use super::host_ports;
 use super::plan::{Frontend, Protocol};
@@ -35,8 +34,11 @@ pub(super) fn announcement(slice: &EndpointSlice) -> Option<(IngressServer, &str
 }
 
 impl ServedPorts {
-    /// For the node with this name and these addresses.
-    pub(super) fn new(slices: &Cache<EndpointSlice>, node: &str, addresses: &[IpAddr]) -> Self {
+    /// For the node whose machine runs the proxies that `is_here` accepts.
+    pub(super) fn new(
+        slices: &Cache<EndpointSlice>,
+        is_here: impl Fn(&IngressServer) -> bool,
+    ) -> Self {
         let announced = slices.by(Index::Service, &format!("kube-system/{INGRESS_SERVICE}"));
         let mut all = Self::default();
         for (server, shared_with) in announced.iter().filter_map(|slice| announcement(slice)) {
@@ -49,8 +51,7 @@ impl ServedPorts {
             let address = server.address;
             let at =
                 |ip| server.ports.values().map(move |it| Frontend::new(ip, Protocol::Tcp, *it));
-            // A proxy that runs alone names no node.
-            let is_here = server.node == node || addresses.contains(&address);
+            let is_here = is_here(&server);
             if is_here {
                 all.frontends.extend(at(address.family().unspecified()));
             }
@@ -59,6 +60,11 @@ impl ServedPorts {
             }
         }
         all
+    }
+
+    /// Whether a Service or a pod of any namespace may take the ports.
+    pub(super) fn are_shared(&self) -> bool {
+        self.shared_with.iter().any(|namespace| !namespace.is_empty())
     }
 
     /// Whether a proxy listens at this very frontend, whose address may be no Node's.

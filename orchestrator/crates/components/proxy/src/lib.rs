@@ -11,10 +11,10 @@
 //! `service_cidrs` follows the Service ranges, and `routes` routes them to the rules. `conntrack`
 //! clears stale UDP flows, `neighbours` finds the node ports of other clusters on this machine,
 //! `health` serves health check node ports, `reservations` holds the ports of load balancers,
-//! `cluster_ports` keeps Services and pods off the cluster's own, `to_ingress` leads to the ingress
-//! proxies, and `policy` enforces NetworkPolicies. This file is the sync loop: a change of a Service
-//! or slice marks the Service dirty, and all dirty Services are planned (`desired`) and written
-//! together.
+//! `cluster_ports` keeps Services and pods off the cluster's own, `to_api` and `to_ingress` lead to
+//! the masters, and `policy` enforces NetworkPolicies. This file is the sync loop: a change of a
+//! Service or slice marks the Service dirty, and all dirty Services are planned (`desired`) and
+//! written together.
 //!
 //! Beside another proxy the table stays, without Services: it also does what Kubernetes leaves to
 //! the network plugin, which is masquerading and host ports, and leads to the ingress proxies.
@@ -44,6 +44,7 @@ mod rules;
 mod ruleset;
 mod service_cidrs;
 mod targets;
+mod to_api;
 mod to_ingress;
 mod view;
 
@@ -106,7 +107,7 @@ pub struct Config {
     pub is_master: bool,
     /// The name that this node's WireGuard link has, if there is one.
     pub wireguard_link: Option<String>,
-    /// The pod network is encrypted, so the ports of Ingresses are forwarded over it.
+    /// Machines reach each other at their link addresses, and may have equal private ones.
     pub has_wireguard: bool,
     /// The ports that no Service gets, besides that of the API server.
     pub cluster_ports: ClusterPorts,

@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::targets::{Refusal, Targets, desired_frontends};
-use api::{HasFamily as _, IpFamily, IpRange};
+use api::{HasFamily as _, IpFamily, IpRange, Ips};
 use controller_runtime::visits;
 
 /// Transport protocols a Service can name, by their IP protocol numbers.
@@ -120,6 +120,19 @@ impl Service {
             addresses.retain(|address| is_wanted(address.family()));
         }
     }
+
+    /// Serves at the node's `private` addresses what the Service has at its `external` ones. A
+    /// provider's NAT or a port forward has translated the destination by the time a packet arrives.
+    pub(super) fn serve_behind_nat(&mut self, external: Ips, private: Ips) {
+        let balanced = self.ports.iter_mut().map(|port| &mut port.balanced);
+        for addresses in balanced.chain([&mut self.external]) {
+            for outside in external.iter() {
+                if addresses.contains(&outside) {
+                    addresses.extend(private.get(outside.family()));
+                }
+            }
+        }
+    }
 }
 
 /// One port of a Service; its name joins it to the ports of the slices.
@@ -137,6 +150,11 @@ pub(super) struct ServicePort {
 }
 
 impl ServicePort {
+    /// A TCP port at these addresses, named by its number.
+    pub(super) fn at(balanced: Vec<IpAddr>, port: u16) -> Self {
+        Self { name: port.to_string(), port, balanced, ..Self::default() }
+    }
+
     /// The frontends of the node port, if there is one.
     pub(super) fn node_frontends(&self) -> impl Iterator<Item = Frontend> {
         let addresses = self.node_addresses.iter();

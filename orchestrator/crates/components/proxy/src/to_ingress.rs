@@ -1,7 +1,8 @@
 //! The way from a node's ports to the ingress proxies on the masters. Pure.
 //!
 //! The kernel translates the ports, unless the proxies ask for a relay. A relay always crosses the
-//! pod network. A translation does so under WireGuard, which encrypts nothing else.
+//! pod network. A translation does so under WireGuard, which encrypts nothing else. There the node
+//! also catches what it and its pods send to the masters' published addresses.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -33,7 +34,7 @@ impl Proxies<'_> {
     pub(super) fn relayed(&self, port: u16) -> Masters {
         let mut masters = Masters::default();
         for server in self.servers.iter().filter(|it| it.ports.values().any(|own| *own == port)) {
-            let Some(address) = self.pod_addresses(server).map(Ips::primary) else { continue };
+            let Some(address) = self.link_addresses(server).map(Ips::primary) else { continue };
             let master =
                 Master { address: (address, port).into(), reads_header: server.accepts_relays };
             if server.is_ready { &mut masters.ready } else { &mut masters.others }.push(master);
@@ -41,8 +42,7 @@ impl Proxies<'_> {
         masters
     }
 
-    /// Leads each reserved port to the proxies that have it. Those that are not ready are the last
-    /// resort: their refusal is better than the silence of the reserving socket.
+    /// Leads each reserved port to the proxies that have it.
     pub(super) fn translated(
         &self,
         own_addresses: Vec<IpAddr>,
@@ -59,18 +59,9 @@ impl Proxies<'_> {
         let ports =
             numbers.into_iter().map(target).filter(|port| reserved.ingress.contains(&port.name));
 
-        let slice = |server: &IngressServer| {
-            let ready = server.is_ready;
-            let endpoint = |address| Endpoint {
-                ready,
-                terminating: !ready,
-                local: false,
-                ..Endpoint::local(address)
-            };
-            Slice {
-                ports: server.ports.values().map(target).collect(),
-                endpoints: self.translated_addresses(server).into_iter().map(endpoint).collect(),
-            }
+        let slice = |server: &IngressServer| Slice {
+            ports: server.ports.values().map(target).collect(),
+            endpoints: self.endpoints(server),
         };
         let slices: Vec<_> = self.servers.iter().map(slice).collect();
 
@@ -82,13 +73,63 @@ impl Proxies<'_> {
         (Service { ports: ports.collect(), external, ..Service::default() }, slices)
     }
 
+    /// Leads the ports at the proxies' published addresses over the link, with one slice for each.
+    /// A port that the `own` node serves or relays leads to that node.
+    pub(super) fn published(&self, own: &Node, is_relayed: impl Fn(u16) -> bool) -> Vec<Slice> {
+        let private = exposure::addresses_of(own).into_iter().flat_map(Ips::iter);
+        let link = exposure::link_addresses(own).into_iter().flat_map(Ips::iter);
+
+        let slice = |&port: &u16| {
+            let mut servers: Vec<_> = self.servers.iter().collect();
+            servers.retain(|server| server.ports.values().any(|number| *number == port));
+
+            let is_served_here = servers.iter().any(|server| runs_on(server, own));
+            let endpoints: Vec<_> = if is_served_here || is_relayed(port) {
+                link.clone().map(Endpoint::local).collect()
+            } else {
+                servers.iter().flat_map(|server| self.endpoints(server)).collect()
+            };
+
+            let mut addresses: Vec<_> =
+                servers.iter().flat_map(|server| self.published_addresses(server)).collect();
+            addresses.retain(|address| {
+                private.clone().all(|own| own != *address)
+                    && endpoints.iter().any(|to| to.address.family() == address.family())
+            });
+            Slice { ports: vec![ServicePort::at(addresses, port)], endpoints }
+        };
+        let ports: BTreeSet<_> = self.servers.iter().flat_map(|it| it.ports.values()).collect();
+        ports.into_iter().map(slice).collect()
+    }
+
+    /// In each family the external address of a proxy's machine, or else its private one.
+    fn published_addresses(&self, server: &IngressServer) -> Vec<IpAddr> {
+        let Some(node) = self.node_of(server) else { return Vec::new() };
+        let both = [exposure::external_addresses_of(&node), exposure::addresses_of(&node)];
+        let first = Ips::first_of_each(both.into_iter().flatten().flat_map(Ips::iter));
+        first.into_iter().flat_map(Ips::iter).collect()
+    }
+
+    /// A proxy that is not ready is the last resort: its refusal is better than the silence of the
+    /// reserving socket.
+    fn endpoints(&self, server: &IngressServer) -> Vec<Endpoint> {
+        let ready = server.is_ready;
+        let endpoint = |address| Endpoint {
+            ready,
+            terminating: !ready,
+            local: false,
+            ..Endpoint::local(address)
+        };
+        self.translated_addresses(server).into_iter().map(endpoint).collect()
+    }
+
     fn translated_addresses(&self, server: &IngressServer) -> Vec<IpAddr> {
         if self.has_wireguard {
             // A translated client looks like this node's relay, so its own header would be believed.
             if server.accepts_relays {
                 return Vec::new();
             }
-            return self.pod_addresses(server).into_iter().flat_map(Ips::iter).collect();
+            return self.link_addresses(server).into_iter().flat_map(Ips::iter).collect();
         }
 
         // A proxy announces one address. In the other family it has that of its node.
@@ -99,11 +140,13 @@ impl Proxies<'_> {
         others.chain([server.address]).collect()
     }
 
-    /// The addresses of a proxy's machine on the pod network.
-    fn pod_addresses(&self, server: &IngressServer) -> Option<Ips> {
+    fn link_addresses(&self, server: &IngressServer) -> Option<Ips> {
+        exposure::link_addresses(&*self.node_of(server)?)
+    }
+
+    fn node_of(&self, server: &IngressServer) -> Option<Arc<Node>> {
         let by_address = || self.nodes.list().into_iter().find(|node| runs_on(server, node));
-        let node: Arc<Node> = self.nodes.get(&Key::cluster(&server.node)).or_else(by_address)?;
-        exposure::link_addresses(&node)
+        self.nodes.get(&Key::cluster(&server.node)).or_else(by_address)
     }
 }
 
@@ -161,6 +204,27 @@ mod tests {
             let proxies = Proxies { servers: &[server], nodes: &nodes(), has_wireguard };
             assert_eq!(translated(&proxies), expected);
             assert!(!proxies.need_relay());
+        }
+    }
+
+    #[test]
+    fn the_published_addresses_lead_to_a_link_address() {
+        let nodes = nodes();
+        let node = |name: &str| nodes.get(&Key::cluster(name)).expect("a node");
+        let mut master = Node::clone(&node("m1"));
+        master.status.addresses.push(json!({"type": "ExternalIP", "address": "198.51.100.1"}));
+        nodes.put(master);
+
+        let proxies = Proxies { servers: &[server("m1", 1)], nodes: &nodes, has_wireguard: true };
+        for (own, is_relayed, expected) in [
+            ("m1", false, "[198.51.100.1] to [10.244.1.1, fd00:1::1]"),
+            ("m2", false, "[198.51.100.1, 2001:db8::1] to [10.244.1.1, fd00:1::1]"),
+            ("m2", true, "[198.51.100.1, 2001:db8::1] to [10.244.2.1, fd00:2::1]"),
+        ] {
+            let Slice { ports, endpoints } =
+                proxies.published(&node(own), |_| is_relayed).remove(0);
+            let targets: Vec<_> = endpoints.iter().map(|endpoint| endpoint.address).collect();
+            assert_eq!(format!("{:?} to {targets:?}", ports[0].balanced), expected);
         }
     }
 

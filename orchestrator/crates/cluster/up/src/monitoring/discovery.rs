@@ -19,13 +19,14 @@ use tokio_util::sync::CancellationToken;
 use api::cluster_dns::METRICS_SUFFIX;
 use api::kinds::endpoints::SKIP_MIRROR;
 use api::kinds::{ENDPOINT_SLICE, ENDPOINTS, SERVICE};
-use api::{HasFamily as _, IpFamily, IpRange, Key, Kind, Object};
-use controller_runtime::exposure::address_of;
+use api::{HasFamily as _, IpFamily, IpRange, Ips, Key, Kind, Object};
+use controller_runtime::exposure::{address_of, link_addresses};
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Node, SERVICE_NAME_LABEL, Service};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
 use flags::monitoring::{DNS, JOBS, Job};
 use kubelet::CONTROL_PLANE;
+use pod_network::TRANSPORT_LABEL;
 use registry::{DeleteOptions, Subresource};
 
 const NAME: &str = "metrics-discovery";
@@ -134,6 +135,11 @@ impl Publisher {
             targets.extend(addresses.filter(|ip| !self.pods.contains(*ip)).map(|ip| (ip, None)));
         }
         for node in self.nodes.list().iter().filter(|node| !job.is_of_masters || is_master(node)) {
+            if job.is_of_masters
+                && let Some(private) = address_of(node)
+            {
+                targets.remove(&private);
+            }
             targets.extend(scraped_at(node).map(|ip| (ip, Some(node.meta.name.clone()))));
         }
         targets.retain(|ip, _| ip.family() == self.pods.family());
@@ -148,9 +154,16 @@ fn describe(job_index: &usize) -> String {
     format!("Service {NAMESPACE}/{}", JOBS[*job_index].service)
 }
 
-/// A simulated node serves no metrics.
+/// A simulated node serves no metrics. Under WireGuard, other sites reach only a link address.
 fn scraped_at(node: &Node) -> Option<IpAddr> {
-    address_of(node).filter(|_| !node.meta.labels.contains_key(Node::SIMULATED_LABEL))
+    let labels = &node.meta.labels;
+    if labels.contains_key(Node::SIMULATED_LABEL) {
+        None
+    } else if labels.get(TRANSPORT_LABEL).is_some_and(|transport| transport == "wireguard") {
+        link_addresses(node).map(Ips::primary)
+    } else {
+        address_of(node)
+    }
 }
 
 impl Controller<Api> for Publisher {

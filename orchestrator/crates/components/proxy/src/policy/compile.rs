@@ -30,6 +30,8 @@ pub(super) enum Set {
     Across { namespaces: LabelSelector, pods: LabelSelector },
     /// Address, protocol and number of every container port with this name.
     Port(String),
+    /// Link addresses of the machines that have another address in these ranges.
+    Links(Vec<RangeInclusive<IpAddr>>),
 }
 
 impl Set {
@@ -40,7 +42,7 @@ impl Set {
             Self::Across { namespaces, pods } => {
                 namespaces.matches_map(namespace_labels) && pods.matches_map(labels)
             }
-            Self::Port(_) => false,
+            Self::Port(_) | Self::Links(_) => false,
         }
     }
 }
@@ -48,6 +50,8 @@ impl Set {
 /// All policies. A set keeps its number for as long as a policy uses it.
 #[derive(Debug, Default)]
 pub(super) struct Rules {
+    /// Machines reach each other at their link addresses.
+    pub(super) has_wireguard: bool,
     pub(super) sets: BTreeMap<usize, Set>,
     /// The number of each set, by its definition as text.
     numbers: BTreeMap<String, usize>,
@@ -140,7 +144,7 @@ impl Policy {
         let mut sets = vec![self.subjects];
         for Allow { peers, ports } in &self.allowed {
             sets.extend(peers.iter().filter_map(|peer| match peer {
-                Peer::Set(set) => Some(*set),
+                Peer::Set(set) | Peer::Links(set) => Some(*set),
                 _ => None,
             }));
             sets.extend(ports.iter().filter_map(|port| match port {
@@ -164,6 +168,8 @@ pub(super) enum Peer {
     Any,
     Set(usize),
     Addresses(RangeInclusive<IpAddr>),
+    /// An address in this set of [`Set::Links`], if the node has translated the connection to it.
+    Links(usize),
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -217,8 +223,9 @@ impl Rules {
         // Skip the rules of a malformed policy: a partly parsed rule would allow too much.
         if meta.malformed.is_none() {
             for rule in rules {
-                let allow = self.allow(rule, &meta.namespace);
+                let mut allow = self.allow(rule, &meta.namespace);
                 if is_egress {
+                    allow.peers.extend(self.links(&allow));
                     allowed.extend(self.dns_server(&allow, dns_namespace));
                 }
                 allowed.push(allow);
@@ -282,13 +289,27 @@ impl Rules {
         })
     }
 
+    /// Under WireGuard, Services lead to a machine at its link address. An `ipBlock` that has the
+    /// machine allows that too, but no direct connection, which would get past the host's firewall.
+    fn links(&mut self, allow: &Allow) -> Option<Peer> {
+        let blocks = allow.peers.iter().filter_map(|peer| match peer {
+            Peer::Addresses(range) => Some(range.clone()),
+            Peer::Any | Peer::Set(_) | Peer::Links(_) => None,
+        });
+        let blocks: Vec<_> = blocks.collect();
+        if !self.has_wireguard || blocks.is_empty() {
+            return None;
+        }
+        Some(Peer::Links(self.intern(Set::Links(blocks))))
+    }
+
     /// The built-in DNS server is no pod. A rule that would allow the pods of CoreDNS allows it.
     fn dns_server(&self, allow: &Allow, namespace: &Labels) -> Option<Allow> {
         let labels = Labels::from([(cluster_dns::LABEL.to_owned(), cluster_dns::NAME.to_owned())]);
         let selected = allow.peers.iter().any(|peer| match peer {
             Peer::Any => true,
             Peer::Set(set) => self.sets[set].selects(&labels, cluster_dns::NAMESPACE, namespace),
-            Peer::Addresses(_) => false,
+            Peer::Addresses(_) | Peer::Links(_) => false,
         });
         let is_open = |(protocol, name): &(Protocol, &str)| {
             allow.ports.iter().any(|port| match port {

@@ -1,11 +1,12 @@
-//! Which elements each pod puts into the sets. Pure.
+//! Which elements each pod and node puts into the sets. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::compile::{ChangedPolicies, Diff, Labels, Rules, Set};
+use crate::cluster_ports::is_master;
 use crate::plan::{Frontend, Protocol, Slice};
-use api::{IpRanges, Ips};
+use api::{HasFamily as _, IpRanges, Ips};
 use controller_runtime::selectors::SelectorIndex;
 use controller_runtime::view::{Meta, Node, Pod, pod_cidrs};
 use controller_runtime::{exposure, visits};
@@ -142,6 +143,7 @@ impl IndexedRules {
                     self.by_namespace_labels.insert(number, "", namespaces.clone())
                 }
                 Set::Port(name) => _ = self.by_port.insert(name.clone(), number),
+                Set::Links(_) => {}
             }
         }
         diff
@@ -182,18 +184,37 @@ impl IndexedRules {
 fn namespace_labels(number: usize, set: &Set) -> impl Iterator<Item = (String, usize)> {
     let requirements = match set {
         Set::Across { namespaces, .. } => &namespaces.requirements[..],
-        Set::Pods { .. } | Set::Port(_) => &[],
+        Set::Pods { .. } | Set::Port(_) | Set::Links(_) => &[],
     };
     requirements.iter().map(move |requirement| (requirement.key.clone(), number))
 }
 
-/// The addresses that a node's own packets may come from. In each family they are its address, and
-/// the two at the start of its pod range, which are those of its tunnel and its bridge.
-pub(super) fn of_node(node: &Node) -> Vec<Element> {
+/// The elements of a node.
+pub(super) fn of_node(node: &Node, rules: &Rules) -> Vec<Element> {
+    // Its own packets come from the two addresses at the start of its pod range, which are those
+    // of its tunnel and its bridge.
     let ranges = pod_cidrs(node).into_iter().flat_map(IpRanges::iter);
     let in_ranges = ranges.flat_map(|range| [range.nth(0), range.nth(1)]).flatten();
-    let internal = exposure::addresses_of(node).into_iter().flat_map(Ips::iter);
-    in_ranges.chain(internal).map(Element::Node).collect()
+    let mut elements: Vec<_> = in_ranges.map(Element::Node).collect();
+
+    let private = exposure::addresses_of(node).into_iter().flat_map(Ips::iter);
+    if !rules.has_wireguard {
+        // Its private address is its own only on a flat network.
+        elements.extend(private.map(Element::Node));
+        return elements;
+    }
+
+    // A master's external address has the API and the Ingresses; that of a home is its router's.
+    let external = if is_master(node) { exposure::external_addresses_of(node) } else { None };
+    for address in private.chain(external.into_iter().flat_map(Ips::iter)) {
+        let link = exposure::link_addresses(node).and_then(|link| link.get(address.family()));
+        for (number, set) in &rules.sets {
+            if matches!(set, Set::Links(blocks) if blocks.iter().any(|it| it.contains(&address))) {
+                elements.extend(link.map(|link| Element::Address(*number, link)));
+            }
+        }
+    }
+    elements
 }
 
 pub(super) fn of_dns_server(slice: &Slice) -> Vec<Element> {

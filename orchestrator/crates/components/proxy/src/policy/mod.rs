@@ -71,6 +71,7 @@ pub(super) async fn enforce(context: &Context, config: Config) -> Result<!, Kern
         objects,
         dirty,
         range: config.cluster_cidr,
+        has_wireguard: config.has_wireguard,
         role: table::Role { is_master: config.is_master, wireguard_link: config.wireguard_link },
     };
     let Enforcer { policies, objects, dirty, .. } = &enforcer;
@@ -95,21 +96,22 @@ struct Enforcer {
     objects: Objects,
     dirty: DirtySet,
     range: IpRanges,
+    has_wireguard: bool,
     role: table::Role,
 }
 
 impl Enforcer {
     /// The sync loop. Returns when the last policy is gone.
     async fn write(&self, kernel: &mut Kernel) -> Result<(), KernelError> {
-        let Self { policies, objects, dirty, range, role } = self;
+        let Self { policies, objects, dirty, range, has_wireguard, role } = self;
         let mut monitor = TableMonitor::open(&kernel.table)?;
-        let mut state = State::default();
+        let mut state = State::new(*has_wireguard);
         let mut stale = true;
         loop {
             let mut marks = dirty.take();
             stale |= marks.remove(RELISTED);
             if stale {
-                state = State::default();
+                state = State::new(*has_wireguard);
                 marks = objects.all();
                 marks.insert(POLICIES.to_owned());
             }
@@ -148,6 +150,12 @@ struct State {
 }
 
 impl State {
+    fn new(has_wireguard: bool) -> Self {
+        let mut state = Self::default();
+        state.indexed.rules.has_wireguard = has_wireguard;
+        state
+    }
+
     /// Takes in the marked objects. Returns the changes of the rules and of the elements.
     fn update(
         &mut self,
@@ -164,7 +172,7 @@ impl State {
         let diff = indexed.update(&changed, &objects.labels(cluster_dns::NAMESPACE));
         let added = diff.added_sets.clone().map(|number| &indexed.rules.sets[&number]);
         let sets = added.chain(diff.removed_sets.iter().map(|(_, set)| set));
-        marks.extend(sets.flat_map(|set| objects.pods_of(set)));
+        marks.extend(sets.flat_map(|set| objects.members_of(set)));
         let mut changes = members.update(marks.into_iter().map(|name| {
             let elements = objects.elements(&name, indexed);
             (name, elements)

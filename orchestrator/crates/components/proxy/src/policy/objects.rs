@@ -33,7 +33,7 @@ pub(super) struct Objects {
     pub(super) pods: Mutex<Pods>,
     pub(super) namespaces: Cache<Namespace>,
     slices: Cache<EndpointSlice>,
-    nodes: Cache<Node>,
+    pub(super) nodes: Cache<Node>,
     own_node: String,
     own_dns_server: Option<SocketAddr>,
 }
@@ -114,18 +114,21 @@ impl Objects {
 
     /// The dirty-set names of all that have elements.
     pub(super) fn all(&self) -> BTreeSet<String> {
-        let nodes = self.nodes.keys().into_iter().map(|key| format!("{NODE}{}", key.name));
         self.pods
             .lock()
             .keys()
             .map(Key::to_string)
-            .chain(nodes)
+            .chain(self.all_nodes())
             .chain([DNS_SERVER.to_owned()])
             .collect()
     }
 
-    /// The dirty-set names of at least the pods that a set holds.
-    pub(super) fn pods_of(&self, set: &Set) -> Vec<String> {
+    fn all_nodes(&self) -> Vec<String> {
+        self.nodes.keys().into_iter().map(|key| format!("{NODE}{}", key.name)).collect()
+    }
+
+    /// The dirty-set names of at least the pods or nodes that a set holds.
+    pub(super) fn members_of(&self, set: &Set) -> Vec<String> {
         let all = self.pods.lock();
         let keys = match set {
             Set::Pods { namespace, pods } => all.candidates(Some(namespace), pods),
@@ -139,6 +142,7 @@ impl Objects {
                     .collect()
             }
             Set::Port(name) => all.with_port(name),
+            Set::Links(_) => return self.all_nodes(),
         };
         keys.into_iter().map(Key::to_string).collect()
     }
@@ -172,7 +176,10 @@ impl Objects {
             return both.flat_map(|slice| members::of_dns_server(&slice)).collect();
         }
         let found = match name.strip_prefix(NODE) {
-            Some(node) => self.nodes.get(&Key::cluster(node)).map(|node| members::of_node(&node)),
+            Some(node) => self
+                .nodes
+                .get(&Key::cluster(node))
+                .map(|node| members::of_node(&node, &rules.rules)),
             None => self.pods.lock().get(&view::key(name)).and_then(|pod| {
                 let namespace = self.namespaces.get(&Key::cluster(name.split_once('/')?.0))?;
                 Some(rules.elements(pod, &namespace.meta))

@@ -323,6 +323,9 @@ fn match_peer(family: IpFamily, address: Address, peer: &Peer) -> Option<Rule> {
     match peer {
         Peer::Any => Some(rule()),
         Peer::Set(set) => Some(addresses_in(family, &[address], &set_name(*set))),
+        Peer::Links(set) => {
+            Some(rule().translated(Is).and(&addresses_in(family, &[address], &set_name(*set))))
+        }
         Peer::Addresses(range) if range.start().family() == family => {
             let first = octets(*range.start());
             let last = octets(*range.end());

@@ -310,6 +310,37 @@ fn the_dns_server_is_allowed_where_coredns_would_be() {
 }
 
 #[test]
+fn under_wireguard_a_node_is_known_by_its_link_address() {
+    let elements = |has_wireguard, role: &str, block: &str| {
+        let mut cluster = Cluster { state: State::new(has_wireguard), ..Cluster::default() };
+        cluster.objects.nodes.put(parse(json!({
+            "metadata": {"name": "n", "labels": {format!("node-role.kubernetes.io/{role}"): ""}},
+            "spec": {"podCIDR": "10.244.3.0/24"},
+            "status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.5"},
+                {"type": "ExternalIP", "address": "192.0.2.5"}]},
+        })));
+        let mut changes = cluster.update("node:n").1;
+        let rules = json!([{"to": [{"ipBlock": {"cidr": block}}]}]);
+        changes.extend(cluster.set_policy("a", "Egress", rules).1);
+        changes
+    };
+    let trusted = Element::Node([10, 0, 0, 5].into());
+    let allowed = Element::Address(1, [10, 244, 3, 1].into());
+
+    for (has_wireguard, role, block, is_allowed) in [
+        (false, "control-plane", "10.0.0.5/32", false),
+        (true, "control-plane", "10.0.0.5/32", true),
+        (true, "control-plane", "10.0.0.6/32", false),
+        (true, "control-plane", "192.0.2.0/24", true),
+        (true, "home", "192.0.2.0/24", false),
+    ] {
+        let elements = elements(has_wireguard, role, block);
+        assert_eq!(elements.contains_key(&allowed), is_allowed, "{role} in {block}");
+        assert_eq!(elements.contains_key(&trusted), !has_wireguard);
+    }
+}
+
+#[test]
 fn an_ipv6_block_has_its_exceptions() {
     let rules = egress(json!([{"to": [{"ipBlock": {"cidr": "::/0", "except": ["8000::/1"]}}]}]));
     let [first, last] = [0, u128::MAX >> 1].map(|number| IpFamily::V6.address(number));
