@@ -1,7 +1,9 @@
 //! The node's own `resolv.conf`, which pods inherit and the cluster's DNS server forwards to.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::path::Path;
+
+use nix::net::if_::if_nametoindex;
 
 use crate::text::decode_lossy;
 
@@ -9,6 +11,7 @@ use crate::text::decode_lossy;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The servers behind systemd-resolved, whose own address only the node itself can reach.
 const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
+const PORT: u16 = 53;
 
 /// A parsed `resolv.conf`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,9 +36,29 @@ pub fn of_node() -> ResolvConf {
 
 /// The name servers that programs on the node ask, in order. A stub on the node's loopback is among
 /// them: only that of systemd-resolved knows which domains belong to a VPN.
+pub fn servers_of_node() -> Vec<SocketAddr> {
+    let own = servers_in(Path::new(RESOLV_CONF));
+    if own.is_empty() { servers_in(Path::new(SYSTEMD_RESOLV_CONF)) } else { own }
+}
+
+/// The name servers in a file, in order.
+pub fn servers_in(path: &Path) -> Vec<SocketAddr> {
+    read(path).servers.iter().filter_map(|server| socket_address(server)).collect()
+}
+
+/// The addresses of the name servers that programs on the node ask, but for link-local ones.
 pub fn name_servers() -> Vec<IpAddr> {
-    let own = read(Path::new(RESOLV_CONF)).addresses();
-    if own.is_empty() { read(Path::new(SYSTEMD_RESOLV_CONF)).addresses() } else { own }
+    let has_scope = |server: &SocketAddr| matches!(server, SocketAddr::V6(it) if it.scope_id() > 0);
+    servers_of_node().iter().filter(|server| !has_scope(server)).map(SocketAddr::ip).collect()
+}
+
+/// A link-local server has its link after a `%`, by name or by index (RFC 4007, section 11).
+fn socket_address(server: &str) -> Option<SocketAddr> {
+    let Some((address, link)) = server.split_once('%') else {
+        return Some(SocketAddr::new(server.parse().ok()?, PORT));
+    };
+    let scope = if_nametoindex(link).ok().or_else(|| link.parse().ok())?;
+    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, scope).into())
 }
 
 /// `own`, unless all its servers listen on the node's loopback, where no pod reaches them.
@@ -113,6 +136,19 @@ mod tests {
     fn a_byte_order_mark_names_the_encoding() {
         for bytes in [&b"ab"[..], b"\xef\xbb\xbfab", b"\xff\xfea\0b\0", b"\xfe\xff\0a\0b"] {
             assert_eq!(decode_lossy(bytes), "ab", "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn a_link_local_server_keeps_its_link() {
+        for (server, expected) in [
+            ("192.0.2.1", Some("192.0.2.1:53")),
+            ("fe80::1%lo", Some("[fe80::1%1]:53")),
+            ("fe80::1%7", Some("[fe80::1%7]:53")),
+            ("fe80::1%no-such-link", None),
+            ("192.0.2.1%lo", None),
+        ] {
+            assert_eq!(socket_address(server).map(|it| it.to_string()).as_deref(), expected);
         }
     }
 

@@ -105,7 +105,7 @@ fn redirect() -> io::Result<()> {
 
 /// Read anew for each query: a laptop changes its network.
 fn name_server() -> Option<SocketAddr> {
-    base::resolv_conf::name_servers().first().map(|server| SocketAddr::new(*server, DNS_PORT))
+    base::resolv_conf::servers_of_node().first().copied()
 }
 
 async fn pass_out(client: TcpStream, data_dir: PathBuf) -> anyhow::Result<()> {

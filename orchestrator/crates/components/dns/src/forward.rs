@@ -9,9 +9,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hickory_resolver::TokioResolver;
+use hickory_resolver::Resolver;
 use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, Record, RecordType};
@@ -19,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::cache::{Cache, Question};
+use super::dialer::Dialer;
 use super::instruments::Instruments;
 
 /// The most forwarded queries in flight; further queries get SERVFAIL.
@@ -77,7 +77,7 @@ impl Servers {
 
 /// One upstream server.
 struct Server {
-    resolver: TokioResolver,
+    resolver: Resolver<Dialer>,
     cache: Mutex<Cache>,
     /// When it last let the full timeout pass, unless it has answered since.
     silent: Mutex<Option<Instant>>,
@@ -213,11 +213,10 @@ impl Server {
 }
 
 /// A resolver for one server, which repeats by TCP what was truncated.
-fn build(address: SocketAddr) -> Option<TokioResolver> {
+fn build(address: SocketAddr) -> Option<Resolver<Dialer>> {
     let mut server = NameServerConfig::udp_and_tcp(address.ip());
     server.connections.iter_mut().for_each(|connection| connection.port = address.port());
     let config = ResolverConfig::from_name_servers(vec![server]);
-    let provider = TokioRuntimeProvider::default();
     let mut options = ResolverOpts::default();
     options.timeout = TIMEOUT;
     options.attempts = ATTEMPTS;
@@ -227,6 +226,7 @@ fn build(address: SocketAddr) -> Option<TokioResolver> {
     options.preserve_intermediates = true;
     // The node's `/etc/hosts` does not apply to pods.
     options.use_hosts_file = ResolveHosts::Never;
-    let built = TokioResolver::builder_with_config(config, provider).with_options(options).build();
+    let built =
+        Resolver::builder_with_config(config, Dialer::new(address)).with_options(options).build();
     built.inspect_err(|error| logging::warn!(%address, %error, "cannot ask a name server")).ok()
 }

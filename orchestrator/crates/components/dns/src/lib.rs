@@ -19,6 +19,7 @@ mod cache;
 mod clients;
 mod config_map;
 mod custom;
+mod dialer;
 mod endpoints;
 mod forward;
 mod instruments;
@@ -186,7 +187,7 @@ pub async fn run(
 
 /// The resolvers of the node, or of `file`, except this server itself.
 fn upstream_servers(file: Option<&Path>, own: &[IpAddr]) -> Vec<SocketAddr> {
-    let of_file = |file| resolv_conf::read(file).addresses();
-    let servers = file.map_or_else(resolv_conf::name_servers, of_file).into_iter();
-    servers.filter(|server| !own.contains(server)).map(|server| (server, PORT).into()).collect()
+    let mut servers = file.map_or_else(resolv_conf::servers_of_node, resolv_conf::servers_in);
+    servers.retain(|server| !own.contains(&server.ip()));
+    servers
 }

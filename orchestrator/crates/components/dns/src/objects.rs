@@ -1,5 +1,5 @@
-//! The zone's view of the cluster: the caches of Services, slices, namespaces and nodes. Single
-//! objects of other kinds are watched without a cache.
+//! The zone's view of the cluster: the caches of Services, their ranges and slices, namespaces and
+//! nodes. Single objects of other kinds are watched without a cache.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,7 +12,9 @@ use api::{Key, Kind, Object};
 use controller_runtime::backend::Scope;
 use controller_runtime::exposure::INGRESS_SERVICE;
 use controller_runtime::view::discovery::{EndpointSlice, SliceIndex, hash};
-use controller_runtime::view::{Index, Namespace, Node, SERVICE_NAME_LABEL, Service, View as _};
+use controller_runtime::view::{
+    Index, Namespace, Node, SERVICE_NAME_LABEL, Service, ServiceCidr, View as _,
+};
 use controller_runtime::{Api, Cache, Context};
 
 /// On the Service and the slices that stand for a ServiceImport: its name.
@@ -25,13 +27,14 @@ pub(super) struct Caches {
     nodes: Cache<Node>,
     pub(super) services: Cache<Service>,
     pub(super) slices: Cache<EndpointSlice>,
+    pub(super) service_cidrs: Cache<ServiceCidr>,
     /// By [`addresses_and_hosts`].
     index: Arc<RwLock<SliceIndex>>,
 }
 
 impl Caches {
     pub(super) fn of(Context { caches, .. }: &Context) -> Self {
-        Self::new(caches.get(), caches.summaries(), caches.get(), caches.get())
+        Self::new(caches.get(), caches.summaries(), caches.get(), caches.get(), caches.get())
     }
 
     pub(super) fn new(
@@ -39,8 +42,10 @@ impl Caches {
         nodes: Cache<Node>,
         services: Cache<Service>,
         slices: Cache<EndpointSlice>,
+        service_cidrs: Cache<ServiceCidr>,
     ) -> Self {
-        let this = Self { namespaces, nodes, services, slices, index: Arc::default() };
+        let this =
+            Self { namespaces, nodes, services, slices, service_cidrs, index: Arc::default() };
         let index = Arc::clone(&this.index);
         this.slices.subscribe(move |change| {
             let mut index = index.write();
@@ -55,7 +60,7 @@ impl Caches {
         keys.into_iter().filter_map(|key| self.slices.get(key)).collect()
     }
 
-    /// Returns once all caches are synced.
+    /// Returns once the caches that names come from are synced.
     pub(super) async fn synced(&self) {
         self.namespaces.synced().await;
         self.nodes.synced().await;
@@ -123,6 +128,11 @@ impl Objects for Caches {
             (service != INGRESS_SERVICE).then(|| (slice.meta().namespace.clone(), service, slice))
         });
         named.collect()
+    }
+
+    fn is_in_service_cidr(&self, address: IpAddr) -> bool {
+        let all = self.service_cidrs.list();
+        all.iter().flat_map(|cidr| cidr.ranges()).any(|range| range.contains(address))
     }
 
     fn node_addresses(&self, name: &str) -> Vec<IpAddr> {

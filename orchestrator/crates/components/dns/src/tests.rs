@@ -22,7 +22,7 @@ impl Caches {
         put(&namespaces, json!({"metadata": {"name": "federation-system"}}));
         let addresses = json!([{"type": "InternalIP", "address": "192.0.2.11"}]);
         put(&nodes, json!({"metadata": {"name": "n1"}, "status": {"addresses": addresses}}));
-        Self::new(namespaces, nodes, Cache::default(), Cache::default())
+        Self::new(namespaces, nodes, Cache::default(), Cache::default(), Cache::default())
     }
 
     fn add_service(&self, name: &str, spec: Value) {
@@ -115,6 +115,8 @@ fn cluster() -> Caches {
     fake.add_slice("dual", json!([http]), json!([{"addresses": ["fd00:1::9"]}]));
     fake.add_import("web", "10.96.8.8");
     fake.add_import("db", "None");
+    let added = json!({"metadata": {"name": "added"}, "spec": {"cidrs": ["10.7.0.0/24"]}});
+    put(&fake.service_cidrs, added);
     fake
 }
 
@@ -236,7 +238,13 @@ fn names_of_the_cluster_set_are_forwarded_only_to_a_server_for_that_domain() {
 #[test]
 fn outside_a_federation_names_of_the_cluster_set_are_forwarded() {
     let name = Name::from_ascii("web.default.svc.clusterset.local.").expect("a name");
-    let alone = Caches::new(Cache::default(), Cache::default(), Cache::default(), Cache::default());
+    let alone = Caches::new(
+        Cache::default(),
+        Cache::default(),
+        Cache::default(),
+        Cache::default(),
+        Cache::default(),
+    );
     assert_eq!(zone().answer(&name, RecordType::A, &alone, &Custom::default()), Lookup::Elsewhere);
 }
 
@@ -329,6 +337,7 @@ fn addresses_have_names() {
             "PTR a.portless.default.svc.cluster.local., PTR db-0.db.default.svc.cluster.local.",
         ),
         ("8.8.244.10.in-addr.arpa. PTR", "NoName"),
+        ("9.0.7.10.in-addr.arpa. PTR", "NoName"),
         ("1.2.0.192.in-addr.arpa. PTR", "Elsewhere"),
         ("example.com. A", "Elsewhere"),
         ("local. A", "Elsewhere"),

@@ -60,6 +60,8 @@ pub(super) trait Objects {
     fn service_at(&self, address: IpAddr) -> Option<(String, String)>;
     /// The slices with an endpoint of this address, each with namespace and name of its Service.
     fn slices_at(&self, address: IpAddr) -> Vec<(String, String, Arc<EndpointSlice>)>;
+    /// Whether a ServiceCIDR has this address.
+    fn is_in_service_cidr(&self, address: IpAddr) -> bool;
     /// The internal addresses of the node of this name.
     fn node_addresses(&self, name: &str) -> Vec<IpAddr>;
 }
@@ -328,10 +330,9 @@ impl Zone {
         };
         let names = if names.is_empty() { custom.names_at(address) } else { names };
 
+        let is_configured = self.ranges.iter().any(|ranges| ranges.contains(address));
         match (names.is_empty(), kind) {
-            (true, _) if self.ranges.iter().any(|ranges| ranges.contains(address)) => {
-                Lookup::NoName
-            }
+            (true, _) if is_configured || objects.is_in_service_cidr(address) => Lookup::NoName,
             (true, _) => Lookup::Elsewhere,
             (false, RecordType::PTR) => {
                 let data = names.into_iter().map(|host| RData::PTR(PTR(host)));
