@@ -3,12 +3,13 @@
 //!
 //! All requests share one HTTP/2 connection. When that breaks, misses a ping or answers 503, the
 //! next request connects to another server that is ready, so a node needs no load balancer. Other
-//! errors and late responses lead to a `recheck`.
+//! errors and late responses lead to a `recheck`. Without `contact` to any server, requests fail early.
 //! [`Direct`] asks one given server instead. The user's client shares [`Lines`] and [`Retries`].
 
 // Connections to API servers.
 mod tls;
 mod connection;
+mod contact;
 mod recheck;
 mod gate;
 mod direct;
@@ -35,6 +36,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::client::TlsStream;
 
 pub use self::connection::Group;
+pub use self::contact::Contact;
 pub use self::direct::{ConnectError, ConnectErrorKind, Direct};
 pub use self::lines::{Lines, LinesError};
 pub use self::request::{JSON, request};
@@ -42,6 +44,7 @@ pub use self::retry::Retries;
 pub use self::status::{read_body, read_json, refusal};
 pub use self::tls::{BadCredentials, SERVER_NAME, tls};
 use connection::{Connection, Dialer};
+use contact::FailedAttempt;
 use object_model::Status;
 pub use rustls::ClientConfig as TlsConfig;
 use tasks::Tasks;
@@ -62,6 +65,10 @@ struct Shared {
     servers: watch::Sender<Vec<String>>,
     dialer: Dialer,
     state: Mutex<State>,
+    contact: watch::Sender<Contact>,
+    failure: watch::Sender<Option<FailedAttempt>>,
+    /// Locked while a task tries to end an outage.
+    attempting: Arc<Mutex<()>>,
     /// Locked during a recheck and the pause after it.
     rechecking: Arc<Mutex<()>>,
     shut_out: AtomicBool,
@@ -73,6 +80,9 @@ impl Shared {
             servers,
             dialer,
             state: Mutex::new(State::Idle(None)),
+            contact: watch::Sender::new(Contact::Lost(Instant::now())),
+            failure: watch::Sender::new(None),
+            attempting: Arc::default(),
             rechecking: Arc::default(),
             shut_out: AtomicBool::new(false),
         })
@@ -83,7 +93,6 @@ enum State {
     /// Not connected; names the server that was left.
     Idle(Option<String>),
     Connected(Arc<Connection>),
-    Unreachable(Instant, Status),
 }
 
 impl std::fmt::Debug for Client {
@@ -208,33 +217,6 @@ impl Client {
             *state = State::Idle(Some(server.clone()));
         }
         response.ok_or_else(|| Status::unavailable(format!("the API server at {server}: {why}")))
-    }
-
-    /// The present connection, or a new one.
-    async fn connection(&self) -> Result<Arc<Connection>, Status> {
-        let mut state = self.shared.state.lock().await;
-        let left = match &*state {
-            State::Connected(connection) if connection.is_open() => {
-                return Ok(Arc::clone(connection));
-            }
-            State::Unreachable(at, why) if at.elapsed() < RECONNECT_PAUSE => {
-                return Err(why.clone());
-            }
-            State::Connected(connection) => Some(connection.server.as_str()),
-            State::Idle(left) => left.as_deref(),
-            State::Unreachable(..) => None,
-        };
-        let servers = in_order(self.shared.servers.borrow().clone(), left);
-        let connected = self.shared.dialer.first_ready(&servers).await.map(Arc::new);
-        self.shared.shut_out.fetch_or(connected.is_err(), Ordering::Relaxed);
-        *state = match &connected {
-            Ok(connection) => {
-                logging::info!(server = connection.server, "connected to the API server");
-                State::Connected(Arc::clone(connection))
-            }
-            Err(why) => State::Unreachable(Instant::now(), why.clone()),
-        };
-        connected
     }
 }
 

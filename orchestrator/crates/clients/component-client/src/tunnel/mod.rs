@@ -31,7 +31,7 @@ pub const PROTOCOL: &str = "orchestrator-tunnel/1";
 pub const RETRY_MAX: Duration = Duration::from_secs(2);
 
 /// How long a ping may stay unanswered.
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that a stream may have unread.
 const STREAM_WINDOW: u32 = 256 << 10;
 /// The windows of all streams together, so that a stalled stream blocks no other.

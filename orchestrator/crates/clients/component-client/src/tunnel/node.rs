@@ -31,8 +31,9 @@ use streams::http1;
 use super::targets::{Targets, has_address, has_port};
 use super::{CONNECTION_WINDOW, Executor, PATH, PING_TIMEOUT, PROTOCOL, RETRY_MAX, STREAM_WINDOW};
 
-/// A silent master is pinged after this time, which also keeps the entries of NAT alive.
-const PING_AFTER: Duration = Duration::from_secs(5);
+/// A silent master is pinged after this time, which also keeps the entries of NAT alive. With
+/// [`PING_TIMEOUT`] it bounds how long a tunnel is dead after a NAT has changed its address.
+const PING_AFTER: Duration = Duration::from_secs(3);
 /// How long a master may take to accept a tunnel, and a target to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first pause between attempts to reach a master. It doubles up to [`RETRY_MAX`].
