@@ -9,6 +9,7 @@ pub mod api;
 pub mod backend;
 pub mod bulk;
 pub mod cache;
+pub mod checkpoint;
 pub mod clock;
 pub mod condition;
 mod context;

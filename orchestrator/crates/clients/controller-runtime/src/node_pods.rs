@@ -24,27 +24,50 @@ pub enum Change {
     Synced,
 }
 
+/// A change, for a receiver that must know where it comes from.
+#[derive(Debug)]
+pub struct Delivery {
+    pub change: Change,
+    /// It is part of the [checkpoint](crate::checkpoint)'s list, which may lack the newest pods and
+    /// have deleted ones. The real list follows, as the differences from that.
+    pub is_saved: bool,
+}
+
+impl From<Delivery> for Change {
+    fn from(delivery: Delivery) -> Self {
+        delivery.change
+    }
+}
+
 /// Follows the node's pods until `stop`, retrying after failures.
-#[tasks::boxed]
-pub async fn follow(
+pub async fn follow<T: From<Delivery> + Send>(
     context: &Context,
     node: String,
-    changes: mpsc::Sender<Change>,
+    changes: mpsc::Sender<T>,
     stop: CancellationToken,
 ) {
-    stop.run_until_cancelled(deliver(context.backend(), node, changes)).await;
+    stop.run_until_cancelled(Box::pin(send_changes(context.backend(), node, changes))).await;
 }
 
 /// Follows the node's pods until the receiver is gone.
 #[tasks::boxed]
 pub async fn deliver(backend: &Backend, node: String, changes: mpsc::Sender<Change>) {
+    send_changes(backend, node, changes).await;
+}
+
+async fn send_changes<T: From<Delivery>>(
+    backend: &Backend,
+    node: String,
+    changes: mpsc::Sender<T>,
+) {
     let mut reflector = backend.reflector(&POD, Scope::Node(node));
     let mut delivered = Delivered::default();
     loop {
         // The reflector logs a failure, and pauses before its next attempt.
         let Ok(update) = reflector.next(|record| record).await else { continue };
         for change in delivered.changes(update.items, update.is_list) {
-            if changes.send(change).await.is_err() {
+            let delivery = Delivery { change, is_saved: update.is_saved };
+            if changes.send(delivery.into()).await.is_err() {
                 return;
             }
         }

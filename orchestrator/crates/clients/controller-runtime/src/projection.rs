@@ -112,7 +112,9 @@ async fn follow<T: PartialEq + Send + Sync>(
         Event::Put(key, unchanged.unwrap_or_else(|| Arc::new(new)))
     };
     loop {
-        let Ok(Update { items, is_list, revision }) = reflector.next(event).await else { continue };
+        let Ok(Update { items, is_list, revision, .. }) = reflector.next(event).await else {
+            continue;
+        };
         if is_list {
             let listed = Vec::from_iter(items.into_iter().filter_map(Event::into_put));
             bulk::run(

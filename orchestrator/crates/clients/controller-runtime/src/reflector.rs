@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::backend::{Backend, Failure, Record, Reply, Scope, Sink, Watch};
+use super::checkpoint::{SavedList, Section};
 use api::{Kind, Status};
 use base::backoff;
 
@@ -36,6 +37,11 @@ pub trait ListWatch: Send {
 
     /// Delivers all objects, and returns their revision, which is positive.
     fn list<'a>(&'a mut self, sink: Sink<'a, Self::Item>) -> Reply<'a, i64, Failure>;
+
+    /// Whether the last list came from a [checkpoint](crate::checkpoint), so that another is due.
+    fn is_saved(&self) -> bool {
+        false
+    }
 
     /// Delivers the next changes after `revision`, and returns the revision that they reach. `None`
     /// if the watch has ended in order; the next call opens another.
@@ -78,6 +84,8 @@ pub struct Update<T> {
     pub is_list: bool,
     /// The revision that the objects have reached with this update.
     pub revision: i64,
+    /// Whether this is the list of a checkpoint.
+    pub(crate) is_saved: bool,
 }
 
 impl<S: ListWatch> From<S> for Reflector<S> {
@@ -96,7 +104,7 @@ impl<S: ListWatch> Reflector<S> {
         let is_list = self.revision.is_none();
         let mut items = Vec::new();
         let revision = self.advance(&mut |item| items.push(parse(item))).await?;
-        Ok(Update { items, is_list, revision })
+        Ok(Update { items, is_list, revision, is_saved: self.source.is_saved() })
     }
 
     /// Lists if a list is due, and otherwise waits for changes. Returns the revision reached.
@@ -113,6 +121,7 @@ impl<S: ListWatch> Reflector<S> {
         };
 
         match &reached {
+            Ok(_) if self.source.is_saved() => self.works_since = Some(Instant::now()),
             Ok(revision) => {
                 self.revision = Some(*revision);
                 self.works_since.get_or_insert_with(Instant::now);
@@ -157,6 +166,7 @@ pub struct Scoped {
     kind: Kind,
     scope: Scope,
     watch: Option<Box<dyn Watch>>,
+    saved: Option<SavedList>,
     /// Makes the watch ask for the newest revision.
     progress_requested: Arc<Notify>,
 }
@@ -164,7 +174,9 @@ pub struct Scoped {
 impl Backend {
     /// A reflector that has not read anything yet.
     pub fn reflector(&self, kind: &Kind, scope: Scope) -> Reflector {
+        let checkpoint = self.0.checkpoint();
         Reflector::from(Scoped {
+            saved: checkpoint.and_then(|checkpoint| SavedList::new(checkpoint, kind, &scope)),
             backend: self.clone(),
             kind: kind.clone(),
             scope,
@@ -175,6 +187,12 @@ impl Backend {
 }
 
 impl Reflector {
+    /// Keeps the objects in the checkpoint, if there is one, after the reflector is dropped.
+    #[doc(hidden)]
+    pub fn section(&self) -> Option<Section> {
+        self.source.saved.as_ref().map(|saved| saved.section().clone())
+    }
+
     pub(super) fn with_progress_on(mut self, progress_requested: Arc<Notify>) -> Self {
         self.source.progress_requested = progress_requested;
         self
@@ -185,7 +203,14 @@ impl ListWatch for Scoped {
     type Item = Record;
 
     fn list<'a>(&'a mut self, sink: Sink<'a>) -> Reply<'a, i64, Failure> {
-        self.backend.0.list(&self.kind, &self.scope, sink)
+        match &mut self.saved {
+            Some(saved) => Box::pin(saved.list(&self.backend, &self.kind, &self.scope, sink)),
+            None => self.backend.0.list(&self.kind, &self.scope, sink),
+        }
+    }
+
+    fn is_saved(&self) -> bool {
+        self.saved.as_ref().is_some_and(SavedList::stands_in)
     }
 
     fn watch<'a>(&'a mut self, revision: i64, sink: Sink<'a>) -> Reply<'a, Option<i64>, Failure> {
@@ -195,10 +220,17 @@ impl ListWatch for Scoped {
                 none => none.insert(self.backend.0.watch(&self.kind, &self.scope, revision).await?),
             };
 
+            let saved = self.saved.as_ref();
+            let mut save_and_deliver = |record: Record| {
+                if let Some(saved) = saved {
+                    saved.apply(&record);
+                }
+                sink(record);
+            };
             let reached = loop {
                 tokio::select! {
                     () = self.progress_requested.notified() => watch.request_progress(),
-                    reached = watch.next(sink) => break reached?,
+                    reached = watch.next(&mut save_and_deliver) => break reached?,
                 }
             };
 
@@ -228,6 +260,7 @@ impl ListWatch for Scoped {
         if last_pause >= PAUSE_MAX && !matches!(scope, Scope::Named(_)) {
             tasks::health::warning(&format!("cannot watch the kind {kind}"), error, pause_max);
         }
-        Recovery { lists_again: error.is_expired(), pause_max }
+        let is_outdated = self.saved.as_mut().is_some_and(SavedList::watch_failed);
+        Recovery { lists_again: error.is_expired() || is_outdated, pause_max }
     }
 }

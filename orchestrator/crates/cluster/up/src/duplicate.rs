@@ -34,6 +34,7 @@ pub(crate) fn ensure_not_refused(data_dir: &Path) -> anyhow::Result<()> {
 }
 
 /// If `error` is such a refusal, records it and stops the pods, which belong to the other machine.
+/// Neither this machine nor a node that was removed may start them again without a master.
 pub(crate) async fn give_up_if_refused(
     error: &anyhow::Error,
     data_dir: &Path,
@@ -43,6 +44,11 @@ pub(crate) async fn give_up_if_refused(
         Some(join::Error::Duplicate(refusal)) => Some(refusal),
         _ => cause.downcast_ref(),
     });
+    let is_revoked = causes(error)
+        .any(|cause| matches!(cause.downcast_ref(), Some(join::Error::Revoked { .. })));
+    if is_revoked || refusal.is_some() {
+        controller_runtime::checkpoint::discard(data_dir);
+    }
     let Some(refusal) = refusal else { return };
 
     let text = refusal.to_string();

@@ -25,6 +25,7 @@ use api::kinds::{CONFIG_MAP, SECRET};
 use api::{Key, Status};
 use controller_runtime::Backend;
 use controller_runtime::backend::{Record, Scope};
+use controller_runtime::checkpoint::Section;
 use controller_runtime::reflector::Reflector;
 use pod_spec::env::PodContext;
 use pod_spec::references::Reference;
@@ -48,6 +49,8 @@ struct Entries {
 struct Object {
     latest: watch::Sender<Snapshot>,
     _watch: JoinSet<()>,
+    /// An immutable object stays in the checkpoint, though its watch ends.
+    _saved: Option<Section>,
 }
 
 /// An object as of a revision.
@@ -205,9 +208,10 @@ impl Configs {
         }
 
         let latest = watch::Sender::new(snapshot);
+        let saved = source.reflector.section();
         let mut tasks = JoinSet::new();
         tasks.spawn(source.keep_synced(latest.clone()));
-        let object = Arc::new(Object { latest, _watch: tasks });
+        let object = Arc::new(Object { latest, _watch: tasks, _saved: saved });
         entries.objects.insert(name, Arc::downgrade(&object));
 
         if entries.objects.len() >= entries.prune_at {
@@ -294,7 +298,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_terminating_pod_keeps_a_deleted_object() {
         let (sender, latest) = watch::channel(snapshot(5, 3, false));
-        let object = Arc::new(Object { latest: sender.clone(), _watch: JoinSet::new() });
+        let object =
+            Arc::new(Object { latest: sender.clone(), _watch: JoinSet::new(), _saved: None });
         let subscription = Subscription { latest, content: None, _object: object };
         let all = BTreeMap::from([(Reference::ConfigMap("a".to_owned()), subscription)]);
         let mut references = References { all };
@@ -312,8 +317,11 @@ mod tests {
 
     #[tokio::test]
     async fn an_immutable_object_stays_for_those_who_have_it() {
-        let object =
-            |snapshot| Object { latest: watch::Sender::new(snapshot), _watch: JoinSet::new() };
+        let object = |snapshot| Object {
+            latest: watch::Sender::new(snapshot),
+            _watch: JoinSet::new(),
+            _saved: None,
+        };
         let fixed = object(snapshot(5, 3, true));
         assert!(fixed.accepts(&snapshot(6, 3, true)));
         assert!(!fixed.accepts(&snapshot(7, 7, true)), "another one took its place");

@@ -18,7 +18,9 @@ use api::kinds::mirror_pod::is_mirror;
 use api::resources::{PodResources, ResourceList};
 use api::{Key, Object};
 use container_runtime::apparmor;
-use controller_runtime::node_pods::Change;
+use controller_runtime::node_pods::{Change, Delivery};
+
+type Listed = BTreeMap<Key, Arc<Object>>;
 
 /// The pods of this node, one worker each.
 pub(crate) struct PodWorkers {
@@ -38,17 +40,17 @@ impl PodWorkers {
     /// Passes the changes of pods to their workers until `stop`, and then shuts down.
     pub(crate) async fn run(
         mut self,
-        mut changes: mpsc::Receiver<Change>,
+        mut changes: mpsc::Receiver<Delivery>,
         stop: &CancellationToken,
         shutdown: &ShutdownHandle,
     ) {
         let nodes = self.shared.cluster.nodes.clone();
         // Collect the initial list, so that pods already on this node are admitted before new ones.
-        let mut initial = Some(Vec::new());
+        let mut initial = Some(Listed::new());
         let mut static_pods_resumed = false;
 
         loop {
-            let change = async {
+            let delivery = async {
                 // Admission needs the extended resources.
                 nodes.synced().await;
                 changes.recv().await
@@ -61,8 +63,7 @@ impl PodWorkers {
                 }
                 () = self.static_pods.scan_due() => {
                     self.read_manifests().await;
-                    // No master has answered yet. Static pods need none, but only a master can say
-                    // whether the other pods may still run.
+                    // No master has answered yet. Static pods need none.
                     if initial.is_some() && !static_pods_resumed {
                         static_pods_resumed = true;
                         self.resume_static_pods();
@@ -70,21 +71,8 @@ impl PodWorkers {
                     }
                     self.sync_static_pods();
                 }
-                change = change => match change {
-                    Some(Change::Now(object)) => match &mut initial {
-                        Some(initial) => initial.push(object),
-                        None => self.update_pod(object),
-                    },
-                    Some(Change::Gone(key)) => match &mut initial {
-                        Some(initial) => initial.retain(|object| object.key() != key),
-                        None => self.pod_removed(&key),
-                    },
-                    Some(Change::Synced) => {
-                        if let Some(initial) = initial.take() {
-                            self.read_manifests().await;
-                            self.sync_initial_pods(initial);
-                        }
-                    }
+                delivery = delivery => match delivery {
+                    Some(delivery) => self.receive(delivery, &mut initial).await,
                     None => break,
                 },
             }
@@ -93,6 +81,38 @@ impl PodWorkers {
         self.shut_down(shutdown).await;
         // This stops the workers, not the pods: their shims hold them.
         self.workers.shutdown().await;
+    }
+
+    /// Handles one change. Until a master has listed this node's pods, they gather in `initial`.
+    async fn receive(&mut self, delivery: Delivery, initial: &mut Option<Listed>) {
+        match (delivery.change, initial.as_mut()) {
+            (Change::Now(pod), Some(listed)) => drop(listed.insert(pod.key(), pod)),
+            (Change::Now(pod), None) => self.update_pod(pod),
+            (Change::Gone(key), listed) => {
+                if let Some(listed) = listed {
+                    listed.remove(&key);
+                }
+                self.pod_removed(&key);
+            }
+            (Change::Synced, Some(listed)) if delivery.is_saved => self.resume_saved_pods(listed),
+            (Change::Synced, _) => {
+                if let Some(listed) = initial.take() {
+                    self.read_manifests().await;
+                    self.sync_initial_pods(listed.into_values().collect());
+                }
+            }
+        }
+    }
+
+    /// Starts the workers of those pods in a checkpoint that are on this node's disk. The checkpoint
+    /// may be outdated, so it admits no pod and removes none.
+    fn resume_saved_pods(&mut self, saved: &Listed) {
+        let is_here = |pod: &&Arc<Object>| self.shared.pod_dir(pod.uid()).exists();
+        let pods: Vec<_> = saved.values().filter(is_here).cloned().collect();
+        logging::info!(pods = pods.len(), "no master answers; resuming the pods of the last run");
+
+        pods.iter().for_each(|pod| self.restore_holdings(pod));
+        pods.into_iter().for_each(|pod| self.update_pod(pod));
     }
 
     /// Starts the workers for the first list of pods, and cleans up after pods that it lacks.
@@ -105,8 +125,7 @@ impl PodWorkers {
         self.static_pods.set_mirrors(mirrors);
 
         // Before their workers run: a deferred resize would take the room of a pod not yet counted.
-        pods.iter().for_each(|pod| self.restore_allocation(pod));
-        pods.iter().for_each(|pod| self.shared.volumes.exclusive_claims.restore(pod));
+        pods.iter().for_each(|pod| self.restore_holdings(pod));
 
         self.resume_static_pods();
         pods.into_iter().for_each(|pod| self.update_pod(pod));
@@ -115,8 +134,9 @@ impl PodWorkers {
         self.shared.volumes.csi.release(|uid| !self.updates.contains_key(uid));
     }
 
-    /// Counts the resources that an earlier kubelet has allocated to a pod.
-    fn restore_allocation(&self, pod: &Object) {
+    /// Counts the claims and the resources that an earlier kubelet has given to a pod.
+    fn restore_holdings(&self, pod: &Object) {
+        self.shared.volumes.exclusive_claims.restore(pod);
         if POD.scheme().terminal_phase(pod).is_none()
             && let Some(allocated) = worker::read_record(&self.shared.pod_dir(pod.uid()))
         {

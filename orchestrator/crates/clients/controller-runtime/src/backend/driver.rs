@@ -13,6 +13,7 @@ use pki::jwt::SigningKeys;
 
 use super::{Backend, Failure, Record, Scope};
 use crate::Caches;
+use crate::checkpoint::Checkpoint;
 
 /// The outcome of a call.
 pub type Reply<'a, T, E = Status> = BoxFuture<'a, Result<T, E>>;
@@ -81,6 +82,11 @@ pub trait Driver: Send + Sync {
         scope: &'a Scope,
         revision: i64,
     ) -> Reply<'a, Box<dyn Watch>, Failure>;
+
+    /// Where the lists and the pods' objects are saved for a start without masters.
+    fn checkpoint(&self) -> Option<&Checkpoint> {
+        None
+    }
 
     /// Whether a watch answers [`Watch::request_progress`]. The API has only periodic bookmarks.
     fn reports_progress(&self) -> bool;

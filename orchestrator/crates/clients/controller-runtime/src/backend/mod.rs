@@ -28,6 +28,8 @@ use pki::jwt::SigningKeys;
 
 pub use self::driver::{Driver, Edit, Lead, Reply, Sink, Watch};
 use self::remote::Remote;
+pub(crate) use self::remote::list_path;
+use crate::checkpoint::Checkpoint;
 
 /// Reads and writes objects, in the store or through the API. Cheap to clone.
 #[derive(Clone)]
@@ -106,7 +108,14 @@ impl Backend {
 
     /// A back end that sends requests to the API server.
     pub fn api(client: component_client::Client) -> Self {
-        Self::new(Remote(client))
+        Self::api_with(client, None)
+    }
+
+    pub(crate) fn api_with(
+        client: component_client::Client,
+        checkpoint: Option<Checkpoint>,
+    ) -> Self {
+        Self::new(Remote { client, checkpoint })
     }
 
     /// A handle whose writes skip admission webhooks, where that is up to the writer.

@@ -24,6 +24,7 @@ use pki::jwt::SigningKeys;
 
 use super::{Backend, Driver, Edit, Failure, Lead, Record, Reply, Scope, Sink, Watch};
 use crate::Caches;
+use crate::checkpoint::Checkpoint;
 
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -40,7 +41,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(300);
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 #[derive(Clone)]
-pub(super) struct Remote(pub(super) component_client::Client);
+pub(super) struct Remote {
+    pub(super) client: component_client::Client,
+    pub(super) checkpoint: Option<Checkpoint>,
+}
 
 impl Driver for Remote {
     fn without_webhooks(&self) -> Backend {
@@ -160,6 +164,10 @@ impl Driver for Remote {
         })
     }
 
+    fn checkpoint(&self) -> Option<&Checkpoint> {
+        self.checkpoint.as_ref()
+    }
+
     fn reports_progress(&self) -> bool {
         false
     }
@@ -224,7 +232,7 @@ impl Remote {
     }
 
     async fn list_pages(&self, kind: &Kind, scope: &Scope, sink: Sink<'_>) -> Result<i64, Status> {
-        let first = format!("{}limit={PAGE}", query(kind, scope));
+        let first = format!("{}limit={PAGE}", list_path(kind, scope));
         let mut path = first.clone();
         loop {
             let response = self.send(Method::GET, &path, JSON, Bytes::new()).await?;
@@ -246,7 +254,7 @@ impl Remote {
         scope: &Scope,
         revision: i64,
     ) -> Result<Events, Status> {
-        let query = query(kind, scope);
+        let query = list_path(kind, scope);
         let path = format!("{query}watch=true&allowWatchBookmarks=true&resourceVersion={revision}");
         let response = self.send(Method::GET, &path, JSON, Bytes::new()).await?;
         if !response.status().is_success() {
@@ -279,7 +287,7 @@ impl Remote {
     ) -> Result<Response<Incoming>, Status> {
         let request = Request::builder().method(method).uri(path).header(USER_AGENT, AGENT);
         let request = request.header(ACCEPT, JSON).header(CONTENT_TYPE, media).body(body);
-        self.0.send(request.map_err(Status::internal)?).await
+        self.client.send(request.map_err(Status::internal)?).await
     }
 }
 
@@ -404,7 +412,7 @@ pub(super) fn path(kind: &Kind, key: &Key, subresource: &str) -> Result<String, 
 }
 
 /// The path of a list or a watch, ready for further parameters.
-fn query(kind: &Kind, scope: &Scope) -> String {
+pub(crate) fn list_path(kind: &Kind, scope: &Scope) -> String {
     let selected = |namespace, field: &str, value: &str| {
         // The escapes of a field selector. Names in a pod's spec are not all validated.
         let value = value.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
@@ -489,7 +497,7 @@ mod tests {
         assert_eq!(lease.as_deref(), Ok(expected));
         assert!(path(&NODE, &Key::cluster(""), "").is_err());
         assert_eq!(
-            query(&SECRET, &Scope::Named(Key::namespaced("a", "b,c&d"))),
+            list_path(&SECRET, &Scope::Named(Key::namespaced("a", "b,c&d"))),
             "/api/v1/namespaces/a/secrets?fieldSelector=metadata.name%3Db%5C%2Cc%26d&"
         );
     }

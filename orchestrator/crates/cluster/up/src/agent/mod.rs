@@ -4,6 +4,7 @@
 //! Like a master, it restarts its components within the process when the machine's address or the
 //! certificates change. It needs no master to start: pods that ran are adopted and kept running.
 
+mod checkpoint;
 mod credentials;
 mod holder;
 mod masters;
@@ -15,7 +16,6 @@ use anyhow::Context as _;
 
 use admin::status::check;
 use api::Ips;
-use controller_runtime::Context;
 use flags::config::Config;
 use host::data_dir::{DataDir, LOG_FILE};
 use host::footprint::Footprint;
@@ -105,7 +105,7 @@ impl<'a> Agent<'a> {
         let client = connect(&credentials, &membership, &stages)?;
         let claim = Claim::at(&mut self.claim, config, watch.node_ip.primary());
         let guarded = claim.guard(&client);
-        let context = Context::over_api(guarded.clone(), &stages.edge.tasks, &stages.edge.root);
+        let context = checkpoint::context(&guarded, &membership, &stages);
         claim.start_disk_guard(&stages, &context);
         let destination = Destination::Lease(context.backend().clone());
         task_report::start(&stages.edge, &config.node_name, destination);

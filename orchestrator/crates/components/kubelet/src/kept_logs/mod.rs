@@ -145,7 +145,9 @@ impl KeptLogs {
             }
         });
 
-        self.namespaces.synced().await;
+        // The logs of a namespace that the list lacks are removed, so a saved list will not do.
+        let is_real = |revision: &i64| *revision > controller_runtime::checkpoint::REVISION;
+        let _ = self.namespaces.revisions().wait_for(is_real).await;
         self.make_access_dir().await;
         loop {
             self.find_access_logs().await;

@@ -221,8 +221,10 @@ impl ImagePuller {
         let found = images.find(&reference).await;
         pod.shared().metrics.runtime_operation("image_status", began, found.is_ok());
         let found = found.map_err(create_error)?;
-        // An imported image has no newer version in any registry.
-        let usable = found.filter(|image| policy != Some("Always") || !image.is_pulled());
+        // A site whose line is down reaches no registry, and an imported image is in none.
+        let is_offline_restart = is_restart && pod.last_known().is_cut_off();
+        let checks_registry = policy == Some("Always") && !is_offline_restart;
+        let usable = found.filter(|image| !checks_registry || !image.is_pulled());
         if let Some(image) = usable
             && may_use(pod, &reference, &image).await
             && (is_restart || is_of_namespace(pod, &reference, &image).await)

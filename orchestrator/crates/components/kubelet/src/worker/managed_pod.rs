@@ -97,7 +97,7 @@ impl ManagedPod {
             cgroup: cgroup::of_pod(&shared.config.cgroup_root, qos, object.uid()),
             ephemeral: Vec::new(),
             desired: DesiredPod::of(&object, &allocated, gone || stop),
-            last_known: LastKnown::new(shared.backend().clone()),
+            last_known: LastKnown::new(shared.backend().clone(), object.uid()),
             shared,
             updates,
             object,

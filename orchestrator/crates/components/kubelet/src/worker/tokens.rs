@@ -69,10 +69,22 @@ impl Tokens {
     /// Fetches the tokens that are missing or due.
     pub(super) async fn renew(&mut self, pod: &ManagedPod) {
         for wanted in tokens(pod.spec()) {
-            if self.needs(&wanted, now_ms()) {
-                let token = Box::pin(fetch(pod, &wanted)).await;
-                self.record(wanted, token, now_ms());
+            if !self.needs(&wanted, now_ms()) {
+                continue;
             }
+
+            // That of an earlier kubelet counts as expired, so it serves only during an outage.
+            let Token { audience, seconds } = &wanted;
+            if let Some(saved) = pod.last_known().token(audience, *seconds) {
+                let expired = Held { token: Ok(saved), renew_ms: 0, expires_ms: 0 };
+                self.0.entry(wanted.clone()).or_insert(expired);
+            }
+
+            let token = Box::pin(fetch(pod, &wanted)).await;
+            if let Ok(token) = &token {
+                pod.last_known().set_token(audience, *seconds, token.clone());
+            }
+            self.record(wanted, token, now_ms());
         }
     }
 }
