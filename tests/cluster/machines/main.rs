@@ -15,6 +15,7 @@ mod join;
 mod local;
 mod members;
 mod node;
+mod outage;
 mod pod_network;
 mod services;
 mod site;
