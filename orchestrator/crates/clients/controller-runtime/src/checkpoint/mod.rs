@@ -213,7 +213,7 @@ fn read(data_dir: &Path) -> io::Result<BTreeMap<String, Items>> {
 
     // The parser's own message may quote a Secret.
     let stored: Stored =
-        serde_json::from_slice(&text).or(Err(io::Error::other("it is damaged")))?;
+        serde_json::from_slice(&text).map_err(|_| io::Error::other("it is damaged"))?;
     if stored.format != FORMAT {
         return Err(io::Error::other("another release has written it"));
     }
