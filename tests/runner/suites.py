@@ -298,12 +298,14 @@ ALL = (
     ),
     Suite(
         "wireguard",
-        "nodes behind NAT: a new address, restarts, a removed node, a closed port",
+        "nodes behind NAT: a new address, restarts, a removed node, a closed port, an outage",
         paths=(
             *crates("node/pod-network/src/mesh/", "components/proxy/src/to_ingress.rs"),
+            *crates("clients/controller-runtime/src/checkpoint/"),
+            "tests/cluster/machines/outage.rs",
             "tests/cluster/machines/wireguard.rs",
         ),
-        minutes=3,
+        minutes=4.5,
     ),
     Suite(
         "volumes",
