@@ -76,12 +76,17 @@ impl Connection {
     /// Sends `payload`, which must fit the sockets' buffers, in each direction. The server begins,
     /// because a packet of the client could restore a translation that the kernel has forgotten.
     pub fn exchange(&self, payload: &[u8]) -> io::Result<()> {
+        self.exchange_within(TRANSFER_TIMEOUT, payload)
+    }
+
+    /// [`Self::exchange`] that bears a pause of this length.
+    pub fn exchange_within(&self, timeout: Duration, payload: &[u8]) -> io::Result<()> {
         let Self { client, server, .. } = self;
         for (mut writer, mut reader) in [(server, client), (client, server)] {
-            writer.set_write_timeout(Some(TRANSFER_TIMEOUT))?;
+            writer.set_write_timeout(Some(timeout))?;
             writer.write_all(payload)?;
 
-            reader.set_read_timeout(Some(TRANSFER_TIMEOUT))?;
+            reader.set_read_timeout(Some(timeout))?;
             reader.read_exact(&mut vec![0; payload.len()])?;
         }
         Ok(())
