@@ -1,6 +1,8 @@
 //! Reads the objects around a workload, a Service or a claim.
 
-use object_model::{LabelSelector, Object};
+use std::collections::BTreeSet;
+
+use object_model::{Key, LabelSelector, Object};
 use pod_health::network_policy::isolating_ingress;
 use pod_health::why::related::{self, Related, Subject, leads_to, selects};
 use pod_health::why::{Address, Evidence, Explanation};
@@ -15,6 +17,8 @@ const WORKLOADS: [&str; 3] = ["deployments", "statefulsets", "daemonsets"];
 /// Sockets cost a request to each pod's node, so a survey takes a sample of a larger Service.
 const SURVEY_PODS_MAX: usize = 50;
 const SAMPLE_PODS: usize = 3;
+/// The most nodes of a Service's pods whose conditions are read.
+const NODES_MAX: usize = 20;
 
 pub(super) async fn explain(
     reader: &mut Reader,
@@ -141,7 +145,20 @@ async fn read_service(reader: &mut Reader, service: &Object, related: &mut Relat
             && reader.list_all("namespaces").await.is_some();
         related.routes = gateway::all_routes(reader, home).await;
     }
+    related.nodes = nodes_of_ready(reader, &pods).await;
     related.pods = Some(pods);
+}
+
+/// A node that cannot be read leaves no gap here: the explanations of the pods name that.
+async fn nodes_of_ready(reader: &mut Reader, pods: &[Object]) -> Vec<Object> {
+    let ready = pods.iter().filter(|pod| pod_health::is_ready(pod));
+    let names: BTreeSet<&str> = ready.filter_map(|pod| pod.text("/spec/nodeName")).collect();
+
+    let mut nodes = Vec::new();
+    for name in names.into_iter().take(NODES_MAX) {
+        nodes.extend(reader.try_get("nodes", &Key::cluster(name)).await.ok());
+    }
+    nodes
 }
 
 /// The pods and routes that might use a Service without endpoints.

@@ -28,13 +28,21 @@ pub fn explain(object: &Object) -> Explanation {
 
 /// The problems of a node, for a pod that is in trouble. `role` says what the node is to the pod.
 pub(super) fn of_node(node: &Object, role: &str) -> Vec<Finding> {
-    let look = advice::command!("describe node {}", node.name());
-    let of_problem = |problem: &Value| {
-        let cause = format!("Node {}, {role}, reports {}.", node.name(), summary(problem));
-        Finding::doubt(cause, format!("Repair the node; see `{look}`.")).with(message(problem))
-    };
     // The pods of a node that is not ready say so themselves.
-    problems(node).filter(|problem| problem["type"] != "Ready").map(of_problem).collect()
+    let problems = problems(node).filter(|problem| problem["type"] != "Ready");
+    problems.map(|problem| node_problem(node, role, problem)).collect()
+}
+
+/// The fault of a node's pod network. It keeps requests from pods that are well and log nothing.
+pub(super) fn unreachable_peers(node: &Object, role: &str) -> Option<Finding> {
+    let problem = problems(node).find(|problem| problem["type"] == "PeersUnreachable")?;
+    Some(node_problem(node, role, problem))
+}
+
+fn node_problem(node: &Object, role: &str, problem: &Value) -> Finding {
+    let cause = format!("Node {}, {role}, reports {}.", node.name(), summary(problem));
+    let look = advice::command!("describe node {}", node.name());
+    Finding::doubt(cause, format!("Repair the node; see `{look}`.")).with(message(problem))
 }
 
 fn problems(object: &Object) -> impl Iterator<Item = &Value> {

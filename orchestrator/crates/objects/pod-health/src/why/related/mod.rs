@@ -105,6 +105,8 @@ pub struct Related {
     pub missing_secrets: Vec<String>,
     /// The sockets of a Service's pods, by their uid.
     pub sockets: BTreeMap<String, Sockets>,
+    /// The nodes of a Service's ready pods.
+    pub nodes: Vec<Object>,
     /// The workloads beside a Service that selects no pod.
     pub workloads: Vec<Object>,
     /// What the name of an ExternalName leads to.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{Related, examples, isolation, leads_to, ports, title};
 use crate::why::calls::Call;
 use crate::why::remedy::{edit, target, workload_of};
-use crate::why::{Explanation, Finding, Level, Step, bound};
+use crate::why::{Explanation, Finding, Level, Step, bound, reported};
 use crate::{field, has_ended, is_ready, list, text};
 
 pub(super) fn explain(service: &Object, related: &Related, now: Timestamp) -> Explanation {
@@ -146,6 +146,10 @@ fn with_selector(
         explanation.add(Finding::note(cause));
     }
 
+    for node in &related.nodes {
+        let finding = reported::unreachable_peers(node, "where a pod of it runs");
+        explanation.extend(finding.map(|finding| finding.at(Step::Endpoints)));
+    }
     isolation::examine(service, first, related, &mut explanation);
     ports::examine(service, &selected, related, &mut explanation);
     explanation.blockers = examples(selected.into_iter(), now);

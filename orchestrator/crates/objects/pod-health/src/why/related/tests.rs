@@ -4,7 +4,7 @@ use object_model::Object;
 use serde_json::{Value, json};
 
 use super::{Related, Subject};
-use crate::why::Explanation;
+use crate::why::{Explanation, Level};
 
 pub(in crate::why) fn object(kind: &str, name: &str, fields: &str) -> Object {
     let value: Value = serde_saphyr::from_str(&format!("{{{fields}}}")).expect("valid YAML");
@@ -51,6 +51,24 @@ fn a_workload_names_one_pod_for_each_way_of_failing() {
     let facts = crate::Facts::default();
     let logs = crate::why::needs(&pod("b", CRASHING), &facts, jiff::Timestamp::UNIX_EPOCH).logs;
     assert_eq!(logs, [crate::why::Run { container: "c".into(), previous: true, is_unwell: true }]);
+}
+
+#[test]
+fn a_service_names_a_node_that_other_nodes_do_not_reach() {
+    let spec = "spec: {selector: {app: web}}";
+    let on_node_with = |condition: &str| {
+        let node = object("Node", "a", &format!("status: {{conditions: [{{{condition}}}]}}"));
+        Related { nodes: vec![node], ..with_pods(&[pod("a", READY)]) }
+    };
+
+    let related = on_node_with("type: PeersUnreachable, status: 'True', message: open a port");
+    let cause = "Node a, where a pod of it runs, reports PeersUnreachable=True.\n  open a port";
+    assert_eq!(says(Subject::Service, "Service", spec, &related, cause).level(), Level::Doubt);
+
+    for other in ["type: PeersUnreachable, status: 'False'", "type: DiskPressure, status: 'True'"] {
+        let explanation = says(Subject::Service, "Service", spec, &on_node_with(other), "ready");
+        assert_eq!(explanation.level(), Level::Clear, "{other}");
+    }
 }
 
 #[test]
