@@ -129,9 +129,9 @@ impl Model {
         self.trash.extend(self.volumes.remove_entry(&claim));
     }
 
-    /// The files of a deleted claim are back, and its backups still count.
+    /// The files of a deleted claim are back. They are unsaved until `status` says otherwise.
     pub(super) fn undelete(&mut self, claim: Claim) {
-        self.volumes.extend(self.trash.remove_entry(&claim));
+        self.volumes.insert(claim, Volume { created: self.trash[&claim].created, saved: None });
     }
 
     /// Records that the version `id` holds the present files of `claim`.
@@ -252,9 +252,9 @@ impl Model {
         Some(self.files[&claim].since(saved.max(volume.created)))
     }
 
-    /// The stamps that a claim has held. A volume without a backup gets that of an earlier one.
+    /// The stamps that a claim's present volume has held.
     pub(super) fn ever_held(&self, claim: Claim) -> Stamps {
-        self.files[&claim].since(Timestamp::MIN)
+        self.files[&claim].since(self.volumes[&claim].created)
     }
 
     /// Backups go to an empty place from now on.

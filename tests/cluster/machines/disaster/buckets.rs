@@ -13,7 +13,7 @@ use tests::world::{World, run, text};
 
 use super::all_machines::await_well;
 use super::locked_bucket::{LockedBucket, PORT};
-use super::{assert_contains, set_state, state};
+use super::{assert_contains, saved_revision, set_state, state};
 use crate::volumes::postgres::create_claim;
 
 /// A million writes and listings a month are 12 in this time. One heartbeat, one file of the
@@ -133,6 +133,38 @@ fn a_copy_that_has_missed_the_heartbeats_and_the_newest_data_restores() {
     master.start(&[&format!("--restore-from={copy}"), "--backup-url=none"]);
     assert_contains(&master.last_output(), "warning: the backup of default/db is missing");
     assert!(!master.last_output().contains("its backup is of"), "{}", master.last_output());
+}
+
+#[test]
+#[ignore = "suite disaster"]
+fn a_new_claim_does_not_get_the_backup_of_a_deleted_namesake() {
+    if !tests::root("a_new_claim_does_not_get_the_backup_of_a_deleted_namesake") {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a directory");
+    let place = dir.path().display();
+    let cluster = Machines::up("disaster-namesake", 1, 0, &[&format!("--backup-url={place}")]);
+    let master = &cluster.masters[0];
+    fs::write(claim(&cluster, master).join("orders"), "given up").expect("ours");
+    run(&mut master.orchestrator_command(&["volume", "backup", "db"]));
+
+    cluster.kubectl("delete pvc db");
+    eventually("its volume is gone", || directory(&cluster).is_none().then_some(()));
+    claim(&cluster, master);
+    let revision = set_state(&cluster, "with the new claim");
+    eventually("the new claim is in the backup", || {
+        let listing = run(&mut master.orchestrator_command(&["snapshot", "ls"]));
+        saved_revision(&listing).filter(|saved| *saved >= revision)
+    });
+
+    master.power_off();
+    fs::remove_dir_all(master.data_dir()).expect("ours");
+    master.start(&[&format!("--restore-from={place}"), &format!("--restore-to={revision}")]);
+    assert_contains(&master.last_output(), "these volumes do not come back");
+    eventually("the recovery is refused", || {
+        let volumes = cluster.via(master).kubectl("get pv -o json");
+        volumes.contains("finds no backup").then_some(())
+    });
 }
 
 /// Makes the claim `db` on a machine, and returns its directory.

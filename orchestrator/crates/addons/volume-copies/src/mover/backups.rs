@@ -240,13 +240,16 @@ impl Mover {
         let claim = self.claim_to_read(volume, request);
         let namespace = claim.namespace.as_deref().unwrap_or("NAMESPACE");
         let mut text = format!("master {master} finds {why} for claim {claim}");
-        if catalog::versions(entries).any(|(_, files)| wanted.includes(files)) {
+        let has_versions = catalog::versions(entries).any(|(_, files)| wanted.includes(files));
+        let title = Some(claim.to_string());
+        if has_versions || catalog::versions(entries).any(|(_, files)| files.claim == title) {
             text += &format!(
                 "; `{}` on a master lists the times that `{}` can go back to",
                 advice::for_client!("volume backups {} -n {}", claim.name, namespace),
                 advice::for_client!("rewind pvc/NAME -n {} --to TIME", namespace)
             );
-        } else if request.action != Action::Restore {
+        }
+        if !has_versions && request.action != Action::Restore {
             text += "; to start it empty, delete it and its pod";
             // On a node that is there, the pod's other claims do not fail with this one.
             if !self.nodes.get(&Key::cluster(volume.node())).is_some_and(|it| is_ready(&it)) {
@@ -290,7 +293,8 @@ impl Mover {
             if request.location.is_none() { view.meta.annotation(LAST_BACKUP) } else { None };
         Wanted {
             volume: present,
-            claim: (!self.may_start_empty(volume, request)).then(|| claim.to_string()),
+            // An earlier claim of this name may be another team's, so only a user can ask for it.
+            claim: (request.action == Action::Restore).then(|| claim.to_string()),
             shown: shown.and_then(api::time::parse),
             is_copy,
         }

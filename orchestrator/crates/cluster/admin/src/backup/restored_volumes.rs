@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 
 use api::kinds::PERSISTENT_VOLUME;
-use backup_state::catalog::{self, Entry, Files, IMAGES};
+use backup_state::catalog::{self, Entry, IMAGES};
 use backup_state::restored::Restored;
 use pod_volumes::local_path::{self, trash};
 use registry::{Registry, codec, key};
 use store_client::{Range, Store};
 use volume_copies::backup::images::Blobs;
-use volume_copies::backup::{Damaged, Facts, Place, Repositories, volume, volumes};
+use volume_copies::backup::{Damaged, Facts, Place, Repositories, volumes};
 
 use crate::backup::check::{self, Checked};
 
@@ -58,17 +58,17 @@ pub(crate) enum Verdict {
 impl Volumes {
     /// Writes the record into the store that is staged for the data directory `dir`.
     pub(crate) async fn record(
-        mut record: Restored,
+        record: Restored,
         entries: anyhow::Result<Vec<Entry>>,
         incomplete: BTreeSet<String>,
         store: &Store,
         place: &Place,
         dir: &Path,
     ) -> anyhow::Result<Self> {
+        record.write(store).await?;
+
         let registry = Registry::new(store.clone(), registry::Config::default());
         let ours = volumes(&registry).await?;
-        add_earlier_volumes(&mut record.versions, &ours, entries.as_deref().unwrap_or_default());
-        record.write(store).await?;
         let ours = BTreeMap::from_iter(ours.iter().map(|volume| (&volume.name, volume)));
 
         let all = store.range(&Range::prefix(key::prefix(&PERSISTENT_VOLUME, None))).await?;
@@ -268,23 +268,6 @@ impl Volumes {
             let _ = read.await;
         }
         lacking
-    }
-}
-
-/// Gives each volume without a version the one that an earlier volume of its claim has in `versions`.
-fn add_earlier_volumes(
-    versions: &mut BTreeMap<String, String>,
-    volumes: &[volume::Volume],
-    entries: &[Entry],
-) {
-    let is_chosen = |files: &Files| versions.get(&files.volume) == Some(&files.id);
-    let chosen: Vec<_> = catalog::versions(entries).filter(|(_, it)| is_chosen(it)).collect();
-
-    for volume in volumes.iter().filter(|it| it.is_bound && !it.is_excluded) {
-        if let Some((_, files)) = catalog::newest_for(&chosen, &volume.name, Some(&volume.title()))
-        {
-            versions.entry(volume.name.clone()).or_insert_with(|| files.id.clone());
-        }
     }
 }
 
