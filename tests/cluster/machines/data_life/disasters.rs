@@ -158,6 +158,7 @@ impl<'lab> Driver<'lab> {
         self.machines.clear();
         fs::remove_dir_all(self.lab.shared(&self.place.name)).expect("the folder is ours");
         self.place.name = copy.name;
+        self.place.is_damaged = true;
         let next = self.new_place();
         let successor = self.restore_cluster(&self.place_flags(&next));
         self.compare_with_promises(&successor, status, &promises, false);
@@ -298,7 +299,10 @@ impl<'lab> Driver<'lab> {
                     Some(Err("a lost volume was stated to be unsaved"))
                 }
                 // Its first backup was made during a live copy, which has only the entry.
-                None if promise.is_none() && state().ends_with("is missing") => {
+                None if promise.is_none()
+                    && self.place.is_damaged
+                    && state().ends_with("is missing") =>
+                {
                     Some(Err("a copy has missed a volume that was stated to be unsaved"))
                 }
                 None if may_expire && self.has_expired_in_production(&state()) => {
@@ -510,7 +514,7 @@ fn refused(output: &str) -> ! {
 }
 
 /// Makes a workload that needs these claims, and is named after the first.
-fn start_pod(master: &Machine<'_>, claims: &[Claim]) {
+pub(super) fn start_pod(master: &Machine<'_>, claims: &[Claim]) {
     let Claim { namespace, name } = claims[0];
     let volumes = claims.iter().map(
         |Claim { name, .. }| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}),
@@ -531,6 +535,6 @@ fn start_pod(master: &Machine<'_>, claims: &[Claim]) {
     master.succeed(&format!("wait pod/{name}-0 -n {namespace} --for=create --timeout=100s"));
 }
 
-fn stop_pod(master: &Machine<'_>, claim: Claim) {
+pub(super) fn stop_pod(master: &Machine<'_>, claim: Claim) {
     master.succeed(&format!("delete statefulset {} --cascade=foreground", claim.args()));
 }

@@ -70,8 +70,8 @@ impl Features {
 pub(super) struct Place {
     pub(super) name: String,
     pub(super) is_broken: bool,
-    /// Whether a file was damaged, so that some earlier backups may be unsound. That includes a
-    /// former place, whose versions a cluster lists if it was restored from there.
+    /// Whether a file was damaged or missed by a copy, so that some backups may be unsound. That
+    /// includes a former place, whose versions a cluster lists if it was restored from there.
     pub(super) is_damaged: bool,
     /// Whether a drill or a clone has written there, so that a restore may ask for the timeline.
     pub(super) has_rivals: bool,
