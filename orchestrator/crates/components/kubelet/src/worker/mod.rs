@@ -219,7 +219,7 @@ impl Worker {
         }
 
         if read_record(pod.dir()).is_none() {
-            record::restore_record(pod).await;
+            record::restore_record(pod, self.sandbox.host_ip(pod)).await;
         }
         self.sync_derived_state();
     }
@@ -302,7 +302,7 @@ impl Worker {
     async fn recover_history(&mut self) {
         if self.sandbox.recover_from_status(self.status.written()) {
             self.status.recover_messages();
-            record::restore_record(&self.pod).await;
+            record::restore_record(&self.pod, self.sandbox.host_ip(&self.pod)).await;
         }
     }
 
@@ -313,7 +313,7 @@ impl Worker {
             return;
         }
 
-        if self.resizer.allocate(&mut self.pod, self.sandbox.state()).await {
+        if self.resizer.allocate(&mut self.pod, &self.sandbox).await {
             // The downward API shows resources.
             self.refresh_volumes().await;
         }

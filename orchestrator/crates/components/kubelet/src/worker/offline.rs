@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::clock::steady_ms;
 use super::hooks::{HookType, Hooks};
-use super::read_record;
+use super::record::{host_ip_of, read_record};
 use crate::pod::desired::DesiredPod;
 use crate::pod::plan::{Action, Observed, PlanState, any_running, plan};
 use crate::pod::static_pod::is_critical;
@@ -55,7 +55,7 @@ impl RunningPod {
         let pod = schema::typed(&POD.definition, &record).ok()?;
         let desired_pod = DesiredPod::of(&record, &pod, true);
 
-        let node = || record.text("/status/hostIP")?.parse().ok();
+        let node = || host_ip_of(&record);
         let address = runtime.recorded_address().map(|ips| ips.primary()).or_else(node);
         let address = address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         Some(Self { runtime, record, pod, desired_pod, address, watch, state })

@@ -1,13 +1,14 @@
 //! The files in which a worker records its pod, for the next kubelet and the next shim.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::json;
 
 use super::ManagedPod;
-use api::Object;
+use api::{Ips, Object};
 use container_runtime::cri::IDS_FILE;
 use pod_devices::DEVICES_FILE;
 use shim::{STATE_FILE, State};
@@ -27,17 +28,26 @@ pub(crate) fn read_record(pod_dir: &Path) -> Option<Object> {
     Object::from_value(serde_json::from_slice(&text).ok()?)
 }
 
+/// The node's address as the pod knew it when it was recorded.
+pub(super) fn host_ip_of(record: &Object) -> Option<IpAddr> {
+    record.text("/status/hostIP")?.parse().ok()
+}
+
 /// Records the pod with the resources of `spec`.
-pub(super) async fn write_record(pod: &ManagedPod, spec: &PodSpec) -> Result<(), String> {
+pub(super) async fn write_record(
+    pod: &ManagedPod,
+    spec: &PodSpec,
+    host_ip: Ips,
+) -> Result<(), String> {
     let mut record = Object::clone(pod.object());
     record.set("/spec", json!(spec));
-    record.set("/status/hostIP", pod.shared().config.node_ip().primary().to_string());
+    record.set("/status/hostIP", host_ip.primary().to_string());
     write_file(pod, RECORD_FILE, record.as_value().to_string()).await
 }
 
 /// Records a pod whose record was lost.
-pub(super) async fn restore_record(pod: &ManagedPod) {
-    if let Err(error) = write_record(pod, pod.spec()).await {
+pub(super) async fn restore_record(pod: &ManagedPod, host_ip: Ips) {
+    if let Err(error) = write_record(pod, pod.spec(), host_ip).await {
         logging::warn!(pod = %pod.key(), error, "the pod's history cannot be recorded");
     }
 }

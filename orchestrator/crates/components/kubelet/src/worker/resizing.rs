@@ -114,7 +114,8 @@ impl Resizer {
     }
 
     /// Allocates the desired resources if they fit. Returns whether the pod has new ones.
-    pub(super) async fn allocate(&mut self, pod: &mut ManagedPod, state: &State) -> bool {
+    pub(super) async fn allocate(&mut self, pod: &mut ManagedPod, sandbox: &Sandbox) -> bool {
+        let state = sandbox.state();
         let last = self.pending.take();
         let generation = pod.generation();
         self.room = None;
@@ -137,7 +138,7 @@ impl Resizer {
             return false;
         }
 
-        if let Err(error) = write_record(pod, &desired).await {
+        if let Err(error) = write_record(pod, &desired, sandbox.host_ip(pod)).await {
             logging::warn!(pod = %pod.key(), error, "the pod's new resources cannot be recorded");
             return false;
         }

@@ -47,6 +47,8 @@ pub(super) struct Sandbox {
     address: Option<Ips>,
     /// The address that the pod had last, for its status. Another pod may have it by now.
     freed_address: Option<Ips>,
+    /// For an adopted sandbox: whether it was started at the node's link addresses.
+    was_started_on_link: Option<bool>,
     nfs: Mounter,
     /// The ids of the attempts that may have started: the runtime went away before it could tell.
     interrupted_starts: BTreeSet<String>,
@@ -106,9 +108,27 @@ impl Sandbox {
     /// The pod's addresses, which are the node's in the host's network.
     pub(super) fn pod_ip(&self, pod: &ManagedPod) -> Option<Ips> {
         if pod.host_network() {
-            return Some(pod.shared().config.node_ip());
+            return Some(self.host_ip(pod));
         }
         self.address
+    }
+
+    /// The node's addresses, as this pod knows them.
+    ///
+    /// Under WireGuard a pod in the host's network has the link addresses, which all sites reach.
+    /// They are also its `hostIPs`, since programs listen at the one and are probed at the other. A
+    /// sandbox keeps the kind of address that it was started with: its programs may have bound it.
+    pub(super) fn host_ip(&self, pod: &ManagedPod) -> Ips {
+        let shared = pod.shared();
+        let mesh = shared.config.network.mesh.as_ref();
+        let has_wireguard = mesh.is_some_and(|mesh| mesh.wireguard_port.is_some());
+        let is_on_link = self.was_started_on_link.unwrap_or(has_wireguard);
+
+        if pod.host_network() && is_on_link && !shared.network.has_plugin() {
+            shared.network.gateway()
+        } else {
+            shared.config.node_ip()
+        }
     }
 
     /// The address for the status. A short pod has freed it before its first status is written.
@@ -129,6 +149,12 @@ impl Sandbox {
         }
 
         self.address = adopted.address;
+        if pod.host_network() {
+            let link = pod.shared().network.gateway().primary();
+            let recorded = record::read_record(pod.dir());
+            let host_ip = record::host_ip_of(recorded.as_ref().unwrap_or_else(|| pod.object()));
+            self.was_started_on_link = Some(host_ip == Some(link));
+        }
         self.watch = Some(watch);
         self.up_since_ms = Some(created_ms(pod));
         plan_state.inherited = record::read_inherited(pod);
@@ -220,7 +246,8 @@ impl Sandbox {
         let host_network = pod.host_network();
 
         // First, so that a later kubelet finds the pod whose address it has to free.
-        record::write_record(pod, spec).await?;
+        self.was_started_on_link = None;
+        record::write_record(pod, spec, self.host_ip(pod)).await?;
         // The pod may have been admitted under other settings.
         sysctls::check(pod.object(), &pod.shared().config.pods.allowed_unsafe_sysctls)?;
 

@@ -132,7 +132,7 @@ impl StatusManager {
                 has_unreported_exit(container) && !image_changed(pod, state, &container.name)
             })
         };
-        let host_ip = pod.shared().config.node_ip().to_string();
+        let host_ip = sandbox.host_ip(pod).to_string();
         let address = sandbox.reported_ip(pod).map(|address| address.to_string());
         let name = format!("{}_{}", pod.key().name, pod.namespace());
         let messages: BTreeMap<String, String> = self

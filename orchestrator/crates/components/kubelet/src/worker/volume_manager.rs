@@ -83,7 +83,7 @@ impl VolumeManager {
         let of_node = |name: &str| allocatable.get(name).copied().unwrap_or(Quantity::ZERO);
         let mut context = PodContext {
             pod_ip: sandbox.pod_ip(pod).map(|ip| ip.to_string()).unwrap_or_default(),
-            host_ip: config.node_ip().to_string(),
+            host_ip: sandbox.host_ip(pod).to_string(),
             node_name: config.node_name.clone(),
             services: service_variables(pod).await?,
             tokens: self.tokens.current(),
