@@ -209,7 +209,7 @@ impl DesiredState {
             reserve |= self.reservations.want(name, ports);
         }
         if reserve {
-            self.reserve(node.as_deref());
+            dirty.extend(self.reserve(node.as_deref()));
             dirty.extend([PORTS, LINK].map(str::to_owned));
         }
 
@@ -270,7 +270,8 @@ impl DesiredState {
     }
 
     /// Reserves the ports of load balancers and ingress proxies, and plans the way to the latter.
-    fn reserve(&mut self, node: Option<&Node>) {
+    /// Returns the Services whose reservations have changed.
+    fn reserve(&mut self, node: Option<&Node>) -> Vec<String> {
         let mut servers = IngressServer::all(&self.slices, &self.nodes);
         let ports = |all: &[IngressServer]| -> BTreeSet<u16> {
             all.iter().flat_map(|server| server.ports.values().copied()).collect()
@@ -293,7 +294,9 @@ impl DesiredState {
         };
         let balanced = if node.is_some_and(has_balancers) { &addresses[..] } else { &[] };
         let ingress = IngressPorts { taken, forwarded };
-        self.reserved.send_modify(|report| self.reservations.sync(balanced, &ingress, report));
+        let mut changed = Vec::new();
+        self.reserved
+            .send_modify(|report| changed = self.reservations.sync(balanced, &ingress, report));
 
         let has_wireguard = self.config.has_wireguard;
         let proxies = Proxies { servers: targets, nodes: &self.nodes, has_wireguard };
@@ -310,6 +313,7 @@ impl DesiredState {
             Some(node) if has_wireguard => self.plan_link(node, &servers),
             _ => Planned::default(),
         };
+        changed
     }
 
     /// Plans the ports at machines' addresses that lead to or from the link.
@@ -446,7 +450,12 @@ impl DesiredState {
             let nodes = self.nodes.list();
             slices.iter_mut().for_each(|slice| to_api::lead_over_link(slice, &nodes));
         }
-        Some((view::service(&service), slices))
+
+        let mut planned = view::service(&service);
+        if service.spec.load_balancer_ip.is_empty() {
+            planned.balance_also_at(self.reservations.addresses_of(name));
+        }
+        Some((planned, slices))
     }
 
     /// Deletes the conntrack entries of UDP flows to removed endpoints.

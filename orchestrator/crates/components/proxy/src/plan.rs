@@ -121,6 +121,16 @@ impl Service {
         }
     }
 
+    /// Serves the ports that the load balancer has got at this node's `own` addresses too. Its status
+    /// may list only public ones, while the node's neighbours call it at these.
+    pub(super) fn balance_also_at(&mut self, own: &[IpAddr]) {
+        let has_family =
+            |own: &&IpAddr| self.addresses.iter().any(|address| address.family() == own.family());
+        for port in self.ports.iter_mut().filter(|port| !port.balanced.is_empty()) {
+            port.balanced.extend(own.iter().filter(has_family));
+        }
+    }
+
     /// Serves at the node's `private` addresses what the Service has at its `external` ones. A
     /// provider's NAT or a port forward has translated the destination by the time a packet arrives.
     pub(super) fn serve_behind_nat(&mut self, external: Ips, private: Ips) {

@@ -74,13 +74,13 @@ impl Reservations {
     }
 
     /// Opens and closes sockets, and updates the `report` of the last sync. A load balancer gets all
-    /// its ports at all `addresses`, or none.
+    /// its ports at all `addresses`, or none. Returns the Services whose sockets have changed.
     pub(super) fn sync(
         &mut self,
         addresses: &[IpAddr],
         ingress: &IngressPorts,
         report: &mut ReservedPorts,
-    ) {
+    ) -> Vec<String> {
         if addresses != self.addresses || ingress.taken != self.taken {
             self.addresses = addresses.to_vec();
             self.taken = ingress.taken.clone();
@@ -89,7 +89,7 @@ impl Reservations {
         report.refused.clear();
         // In this order, a port can pass from the ingress proxies to a load balancer, and back.
         self.forwarded.retain(|port, _| ingress.forwarded.contains(port));
-        self.sync_load_balancers(report);
+        let changed = self.sync_load_balancers(report);
         report.ingress.clear();
         for &port in &ingress.forwarded {
             let name = ReservedPorts::name(Protocol::Tcp.name(), port);
@@ -102,6 +102,12 @@ impl Reservations {
                 Err(why) => _ = report.refused.entry(name).or_insert_with(|| why.to_string()),
             }
         }
+        changed
+    }
+
+    /// The addresses at which this node holds the ports of a load balancer.
+    pub(super) fn addresses_of(&self, service: &str) -> &[IpAddr] {
+        if self.granted.contains_key(service) { &self.addresses } else { &[] }
     }
 
     /// The sockets of the ports that lead to the ingress proxies.
@@ -110,12 +116,14 @@ impl Reservations {
     }
 
     /// Sockets are released last, so that a port which is still wanted is never free.
-    fn sync_load_balancers(&mut self, report: &mut ReservedPorts) {
+    fn sync_load_balancers(&mut self, report: &mut ReservedPorts) -> Vec<String> {
+        let mut changed = Vec::new();
         let mut released = Vec::new();
         let mut granted = Vec::new();
         visits::add(self.pending.len());
         for service in std::mem::take(&mut self.pending) {
-            released.extend(self.granted.remove(&service).into_iter().flatten());
+            let before = self.granted.remove(&service).unwrap_or_default();
+            released.extend(&before);
             let Some(ports) = self.wanted.get(&service) else { continue };
             let sockets = Vec::from_iter(ports.iter().flat_map(|&(protocol, port)| {
                 self.addresses.iter().map(move |address| Frontend::new(*address, protocol, port))
@@ -126,9 +134,11 @@ impl Reservations {
             {
                 report.refused.insert(name(&sockets[nth]), why);
                 released.extend(&sockets[..nth]);
+                changed.extend((!before.is_empty()).then(|| service.clone()));
                 self.pending.insert(service);
             } else {
                 granted.extend(sockets.iter().map(name));
+                changed.extend((before != sockets).then(|| service.clone()));
                 self.granted.insert(service, sockets);
             }
         }
@@ -141,6 +151,7 @@ impl Reservations {
             }
         }
         report.load_balancers.extend(granted);
+        changed
     }
 
     fn open(&mut self, socket: Frontend) -> Result<(), String> {
@@ -249,7 +260,8 @@ mod tests {
         assert!(report.refused[&format!("TCP/{used}")].contains("in use"), "{report:?}");
 
         drop(listener);
-        reservations.sync(HERE, &ingress, &mut report);
+        assert_eq!(reservations.sync(HERE, &ingress, &mut report), ["a/web"]);
+        assert_eq!(reservations.addresses_of("a/web"), HERE);
         assert_eq!((report.load_balancers.len(), report.refused.len()), (2, 0));
         assert!(TcpListener::bind(("127.0.0.1", free)).is_err(), "no program can take it");
 
