@@ -284,7 +284,7 @@ fn a_blocked_port_shows_in_a_condition(two: &Two<'_>) {
         let message = condition(cluster, own, [CONDITION, "True", "VxlanBlocked"]);
         let named = format!("{} ({})", peer.name(), peer.address());
         assert!(message.contains(&named) && message.contains("UDP port 8472"), "{message}");
-        assert!(message.contains("checksum offload"), "{message}");
+        assert!(message.contains("checksum offload") && message.contains("NAT"), "{message}");
     }
     let nodes = cluster.items("nodes");
     assert!(nodes.iter().all(|node| node["spec"]["taints"].as_array().is_none_or(Vec::is_empty)));
@@ -304,7 +304,7 @@ fn the_mtu_flag_mends_a_path_that_loses_large_packets(two: &Two<'_>) {
     old.echo(new, 100).expect("small packets pass");
     old.echo(new, LARGE).expect_err("large ones do not");
     let message = condition(cluster, master, [CONDITION, "True", "LargePacketsLost"]);
-    assert!(message.contains("1450 bytes") && message.contains("--mtu"), "{message}");
+    assert!(message.contains("1450 bytes") && message.contains("--mtu 1350"), "{message}");
     restart(two, &["--mtu=1350"], &["--mtu=1350"]);
     old.reaches(new, "with --mtu");
     assert_eq!(start_pod(cluster, &Pod::manifest("small", node)).mtu(), 1350);

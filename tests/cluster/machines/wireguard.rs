@@ -200,8 +200,10 @@ fn wireguard_replaces_vxlan_on_machines_with_ipv6_alone() {
     assert!(endpoints.ends_with(&format!("[{}]:51000", ipv6_of(master))), "{endpoints}");
     call_through_the_proxy(cluster, node, ipv6_of(node), &pods[1]);
 
+    let key = wg_show(node, "public-key");
     node.sh(&format!("ip link delete {}", link(node)));
     connect_all(&pods, "after the link was deleted");
+    assert_eq!(wg_show(node, "public-key"), key);
 
     run(&mut node.orchestrator_command(&["down", "--grace-period=0"]));
     let traces = "nft list tables; ss -Huan sport = :51000; ip -brief link | grep orch- || true";

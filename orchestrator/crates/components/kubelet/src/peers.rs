@@ -4,8 +4,9 @@
 //! that runs alone, gets a direct route and no probes. The nodes of other clusters come from a
 //! ConfigMap, which exists while this cluster is a member of a federation.
 //!
-//! With WireGuard, a node also announces its public key, by an annotation. The addresses that the
-//! key may send from are the Node's `podCIDR`, which a master has assigned.
+//! With WireGuard, a node also announces its public key, by an annotation, and the masters that it
+//! has lost, by a label. The addresses that the key may send from are the Node's `podCIDR`, which a
+//! master has assigned.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,16 +23,16 @@ use api::object::escape;
 use api::{IpRange, IpRanges, Ips, Key, Object, Status, WIREGUARD_KEY};
 use controller_runtime::backend::Scope;
 use controller_runtime::condition::{Condition, set_condition};
-use controller_runtime::exposure::{address_of, addresses_of, is_ready};
+use controller_runtime::exposure::{address_of, addresses_of, external_addresses_of, is_ready};
 use controller_runtime::view::Node;
 use pod_network::{
-    ClusterSet, MeshOptions, NetworkConfig, Peer, Peers, Prober, PublicKey, ROUTED_RANGES, Report,
-    TRANSPORT_LABEL, routed_ranges,
+    Announcement, ClusterSet, LOST_RELAYS_LABEL, LostRelays, Member, MeshOptions, NetworkConfig,
+    Peer, Peers, Prober, PublicKey, ROUTED_RANGES, Report, TRANSPORT_LABEL, routed_ranges,
 };
 
 const CONFIRM_RETRY: Duration = Duration::from_secs(2);
-/// How often the Node's annotation is compared with the key, in the cache.
-const KEY_CHECK: Duration = Duration::from_secs(2);
+/// Follows each write of the announcement, which a clone of this machine may undo every time.
+const ANNOUNCE_PAUSE: Duration = Duration::from_secs(1);
 /// How often the names of the API servers are resolved, since their addresses may change.
 const RESOLVE_PERIOD: Duration = Duration::from_secs(60);
 const VXLAN: &str = "vxlan";
@@ -67,7 +68,6 @@ pub(super) async fn run(shared: &Shared) {
     let Some(options) = &shared.config.network.mesh else { return };
     let own = OwnNode {
         name: shared.config.node_name.clone(),
-        address: options.address.primary(),
         pod_cidr: shared.config.network.pod_cidr,
         cluster_cidr: shared.config.network.cluster_cidr,
         has_vxlan: options.vxlan.is_some(),
@@ -89,44 +89,96 @@ pub(super) async fn run(shared: &Shared) {
             handle.set(&change.key.name, peer(change.new));
         }
 
-        let master = |node: Option<&Arc<Node>>| relay_readiness(node?);
-        if master(change.old) != master(change.new) {
-            handle.set_master(&change.key.name, master(change.new));
+        let member = |node: Option<&Arc<Node>>| own.member(node?);
+        if member(change.old) != member(change.new) {
+            handle.set_member(&change.key.name, member(change.new));
         }
     });
 
     // While no master answers, the routes of the last run stay.
     nodes.synced().await;
     tokio::join!(
+        follow_address(shared),
         shared.network.connect_peers(options, &peers),
         report(shared, CONDITION, options, &peers),
         connect_clusters(shared, options),
-        Box::pin(announce_key(shared, options, &peers)),
+        Box::pin(announce(shared, options, &peers)),
         resolve_api_servers(shared, options, &peers),
     );
 }
 
-/// Keeps the key of the WireGuard link on the Node, also if a restored backup brings back an older
-/// one. Without WireGuard, removes the key of an earlier run and returns.
-async fn announce_key(shared: &Shared, options: &MeshOptions, peers: &Peers) {
-    let has_wireguard = options.wireguard_port.is_some();
-    let mut public_key = peers.public_key();
-    if has_wireguard {
+async fn follow_address(shared: &Shared) {
+    let mut address = shared.config.node_ip.clone();
+    loop {
+        shared.network.move_to(*address.borrow_and_update());
+        if address.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Keeps the announcement of the WireGuard link on the Node, also if a restored backup brings back
+/// an older one. Without WireGuard, removes that of an earlier run.
+async fn announce(shared: &Shared, options: &MeshOptions, peers: &Peers) {
+    let key = Key::cluster(&shared.config.node_name);
+    let mut announcement = peers.announcement();
+    if options.wireguard_port.is_some() {
         // After a restart the link still has the announced key, and peers must keep it meanwhile.
-        let _ = public_key.wait_for(Option::is_some).await;
+        let _ = announcement.wait_for(Option::is_some).await;
     }
 
+    let mut revisions = shared.cluster.nodes.revisions();
     loop {
-        let text = public_key.borrow_and_update().map(|key| key.to_string()).unwrap_or_default();
-        match annotate(shared, WIREGUARD_KEY, &text).await {
-            Ok(()) if !has_wireguard => return,
-            Err(error) if !error.is_not_found() => {
-                tasks::retrying!("cannot announce the node's WireGuard key", error, KEY_CHECK);
+        let link = announcement.borrow_and_update().clone();
+        let node = shared.cluster.nodes.get(&key);
+        let Some(entries) = node.and_then(|node| entries_to_write(shared, &node, link)) else {
+            tokio::select! {
+                _ = announcement.changed() => {}
+                _ = revisions.changed() => {}
             }
-            _ => {}
+            continue;
+        };
+
+        let written = modify_node(shared, |node| {
+            set_or_remove(node, "annotations", WIREGUARD_KEY, entries.public_key.as_deref());
+            set_or_remove(node, "labels", LOST_RELAYS_LABEL, entries.lost_relays.as_deref());
+        });
+        if let Err(error) = written.await
+            && !error.is_not_found()
+        {
+            tasks::retrying!("cannot announce the node's WireGuard link", error, ANNOUNCE_PAUSE);
         }
-        let _ = timeout(KEY_CHECK, public_key.changed()).await;
+        sleep(ANNOUNCE_PAUSE).await;
     }
+}
+
+/// An [`Announcement`] as the Node has it.
+struct Entries {
+    public_key: Option<String>,
+    lost_relays: Option<String>,
+}
+
+/// The entries that announce the `link`; `None` if the Node has them.
+fn entries_to_write(
+    shared: &Shared,
+    node: &Node,
+    mut link: Option<Announcement>,
+) -> Option<Entries> {
+    // A master that is drained hands the relay over before it stops.
+    if let Some(link) = &mut link
+        && node.spec.unschedulable
+        && node.meta.labels.contains_key(CONTROL_PLANE)
+    {
+        let network = &shared.config.network;
+        let number = network.cluster_cidr.primary().index_of(network.pod_cidr.primary());
+        link.lost_relays.0.extend(number);
+    }
+
+    let public_key = link.as_ref().map(|link| link.public_key.to_string());
+    let lost_relays = link.map(|link| link.lost_relays.to_string());
+    let is_current = node.meta.annotation(WIREGUARD_KEY) == public_key.as_deref()
+        && node.meta.labels.get(LOST_RELAYS_LABEL) == lost_relays.as_ref();
+    (!is_current).then_some(Entries { public_key, lost_relays })
 }
 
 /// Tells WireGuard at which addresses this node reaches the masters.
@@ -155,23 +207,37 @@ async fn annotate(shared: &Shared, name: &str, value: &str) -> Result<(), Status
         return Ok(());
     }
 
+    let value = (!value.is_empty()).then_some(value);
+    modify_node(shared, |node| set_or_remove(node, "annotations", name, value)).await
+}
+
+async fn modify_node(shared: &Shared, change: impl Fn(&mut Object) + Sync) -> Result<(), Status> {
+    let key = Key::cluster(&shared.config.node_name);
     let write = |node: &mut Object| {
-        if value.is_empty() {
-            node.remove(&format!("/metadata/annotations/{}", escape(name)));
-        } else {
-            node.set_annotation(name, value);
-        }
+        change(node);
         Ok(())
     };
     let actor = &shared.cluster.actor;
     shared.backend().modify(actor, &NODE, &key, Subresource::Main, write).await.map(drop)
 }
 
+/// Changes one entry of a `map` of the metadata.
+fn set_or_remove(node: &mut Object, map: &str, name: &str, value: Option<&str>) {
+    let pointer = format!("/metadata/{map}/{}", escape(name));
+    match value {
+        Some(value) => node.set(&pointer, value),
+        None => _ = node.remove(&pointer),
+    }
+}
+
 /// Connects this node to those of the federation's other clusters, if its primary family is IPv4.
 async fn connect_clusters(shared: &Shared, mesh: &MeshOptions) {
-    let IpAddr::V4(address) = mesh.address.primary() else { return };
+    if !mesh.address.primary().is_ipv4() {
+        return;
+    }
     let (sender, mut current) = watch::channel(None);
-    let connect = async |set: Option<ClusterSet>| {
+    let connect = async |set: Option<ClusterSet>, address: IpAddr| {
+        let IpAddr::V4(address) = address else { return std::future::pending().await };
         // Until the ConfigMap has been read, the routes of the last run stay.
         let Some(mut set) = set else { return std::future::pending().await };
 
@@ -191,12 +257,15 @@ async fn connect_clusters(shared: &Shared, mesh: &MeshOptions) {
         );
     };
 
-    // Each change of the set drops the running connection, and starts a new one.
+    // Each change of the set or the address drops the running connection, and starts a new one.
     let follow = async {
+        let mut node_ip = shared.config.node_ip.clone();
         loop {
             let set = current.borrow_and_update().clone();
+            let address = node_ip.borrow_and_update().primary();
             tokio::select! {
-                () = Box::pin(connect(set)) => {}
+                () = Box::pin(connect(set, address)) => {}
+                Ok(()) = node_ip.changed() => {}
                 _ = current.changed() => {}
             }
         }
@@ -240,7 +309,6 @@ async fn read_cluster_set(shared: &Shared, current: &watch::Sender<Option<Cluste
 /// This node, as far as it decides which others are its peers.
 struct OwnNode {
     name: String,
-    address: IpAddr,
     pod_cidr: IpRanges,
     cluster_cidr: IpRanges,
     has_vxlan: bool,
@@ -256,7 +324,7 @@ impl OwnNode {
         let listed = addresses_of(node)?;
         let address = Ips::first_of_each(address_of(node).into_iter().chain(listed.iter()))?;
 
-        let is_other = node.meta.name != self.name && address.primary() != self.address;
+        let is_other = node.meta.name != self.name;
         let is_routable =
             address.iter().all(|ip| !self.cluster_cidr.contains(ip) && !ip.is_loopback());
         // A range that holds the cluster's also overlaps ours.
@@ -276,6 +344,21 @@ impl OwnNode {
             public_key: public_key(node),
         })
     }
+
+    /// What WireGuard needs to know of a Node. A node cannot give itself the label of a master.
+    fn member(&self, node: &Node) -> Option<Member> {
+        if !self.has_wireguard {
+            return None;
+        }
+        let labels = &node.meta.labels;
+        Some(Member {
+            number: self.cluster_cidr.primary().index_of(node.spec.pod_cidr.parse().ok()?)?,
+            can_relay: labels.contains_key(CONTROL_PLANE) && public_key(node).is_some(),
+            is_ready: is_ready(node),
+            external: external_addresses_of(node),
+            lost_relays: labels.get(LOST_RELAYS_LABEL).map(|text| LostRelays::parse(text)),
+        })
+    }
 }
 
 fn transport(node: &Node) -> Option<&str> {
@@ -287,13 +370,6 @@ fn public_key(node: &Node) -> Option<PublicKey> {
         return None;
     }
     PublicKey::parse(node.meta.annotation(WIREGUARD_KEY)?)
-}
-
-/// Whether a master that can relay for WireGuard is Ready; `None` for any other node. A node cannot
-/// give itself the label of a master.
-fn relay_readiness(node: &Node) -> Option<bool> {
-    let can_relay = node.meta.labels.contains_key(CONTROL_PLANE) && public_key(node).is_some();
-    can_relay.then(|| is_ready(node))
 }
 
 /// Probes the peers, and keeps the Node's condition `kind` up to date. A node that has never had a
@@ -348,7 +424,6 @@ mod tests {
     fn only_other_nodes_with_a_range_of_their_own_are_peers() {
         let own = OwnNode {
             name: "own".to_owned(),
-            address: [192, 0, 2, 1].into(),
             pod_cidr: "10.244.0.0/24".parse().expect("a range"),
             cluster_cidr: "10.244.0.0/16".parse().expect("a range"),
             has_vxlan: true,
@@ -360,7 +435,6 @@ mod tests {
             ("b", "10.244.1.0/24", "192.0.2.2", Some("direct"), "True", Some((false, true))),
             ("b", "10.244.1.0/24", "192.0.2.2", None, "True", Some((false, false))),
             ("own", "10.244.1.0/24", "192.0.2.2", None, "True", None),
-            ("b", "10.244.1.0/24", "192.0.2.1", None, "True", None),
             ("b", "10.244.1.0/24", "10.244.1.1", None, "True", None),
             ("b", "10.244.0.0/24", "192.0.2.2", None, "True", None),
             ("b", "10.0.0.0/8", "192.0.2.2", None, "True", None),
@@ -385,7 +459,6 @@ mod tests {
         {
             let own = OwnNode {
                 name: "own".to_owned(),
-                address: [192, 0, 2, 1].into(),
                 pod_cidr: "10.244.0.0/24,fd00::/64".parse().expect("ranges"),
                 cluster_cidr: "10.244.0.0/16,fd00::/56".parse().expect("ranges"),
                 has_vxlan: !has_wireguard,

@@ -63,7 +63,8 @@ pub use cni::{CniOptions, has_plugins, plugin_address};
 pub use ipam::Pool;
 pub use mesh::cluster_set::{ClusterNetwork, ClusterSet, ROUTED_RANGES, routed_ranges};
 pub use mesh::{
-    MeshOptions, Peer, Peers, Prober, PublicKey, Report, TRANSPORT_LABEL, Vxlan, WIREGUARD_SUFFIX,
+    Announcement, LOST_RELAYS_LABEL, LostRelays, Member, MeshOptions, Peer, Peers, Prober,
+    PublicKey, Report, TRANSPORT_LABEL, Vxlan, WIREGUARD_SUFFIX,
 };
 pub use preflight::{Finding, preflight};
 pub use routes::{Route, remove_route_via, route_via};
@@ -171,6 +172,8 @@ pub struct Network {
     cni: Option<Cni>,
     chain: Option<Chain>,
     problem: watch::Sender<Option<String>>,
+    /// The node's addresses, once they have changed.
+    moved_to: watch::Sender<Option<Ips>>,
 }
 
 impl Network {
@@ -215,7 +218,8 @@ impl Network {
         };
         let mtu = AtomicU32::new(bridge::DEFAULT_MTU);
         let problem = watch::Sender::new(cni.as_ref().and_then(Cni::problem));
-        let network = Self { config, pool, mtu, folder, cni, chain, problem };
+        let moved_to = watch::Sender::new(None);
+        let network = Self { config, pool, mtu, folder, cni, chain, problem, moved_to };
 
         // `maintain` logs what is wrong with the firewall.
         network.sync().await?;

@@ -91,7 +91,8 @@ impl Network {
     }
 
     async fn sync_bridge(&self, allowed: bool) -> Result<Vec<String>, NetworkError> {
-        let host = bridge::ensure(&self.config, &self.pool, self.config.mesh.as_ref()).await?;
+        let mesh = self.config.mesh.as_ref().map(|mesh| self.present(mesh));
+        let host = bridge::ensure(&self.config, &self.pool, mesh.as_ref()).await?;
         self.mtu.store(self.config.mtu.unwrap_or(host.mtu), Ordering::Relaxed);
         let bridge = self.config.bridge.clone();
         let families = self.config.families();

@@ -55,7 +55,7 @@ impl PeerIndex {
         self.encapsulated > 0
     }
 
-    fn has(&self, address: IpAddr) -> bool {
+    pub(super) fn has(&self, address: IpAddr) -> bool {
         self.addresses.contains_key(&address)
     }
 }

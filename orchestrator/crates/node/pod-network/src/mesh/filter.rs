@@ -31,10 +31,12 @@
 //!
 //! ```text
 //! received    ip saddr 10.244.0.0/16 iif CLEAR drop
+//!             ip saddr 10.244.0.0/24 iifname orch-…-w drop       ours: two relays would pass it round
 //! delivered   udp dport 51820 mark                 from anywhere: a NAT's address is not known
 //!             iifname orch-…-w mark
 //! routed      iifname orch-…-w oifname orch-…-w mark             a master relays
 //! sent        udp sport 51820 mark
+//!             oifname orch-…-w icmpv6 type nd-redirect drop
 //! encrypted   ip daddr 10.244.0.0/16 oif CLEAR drop              after routing, whatever the routes
 //! leaving     oifname orch-…-w ip saddr OWN masquerade           peers allow only our pod range
 //! ```
@@ -67,6 +69,8 @@ pub(super) const NODES: &str = "nodes";
 /// The 24 bits of the identifier follow the UDP header and four bytes of flags.
 const VNI_OFFSET: u32 = 12;
 const DNS_PORT: u16 = 53;
+/// The type of ICMPv6.
+const REDIRECT: u8 = 137;
 
 #[derive(Debug, Clone)]
 pub(super) struct Chain {
@@ -247,6 +251,10 @@ impl Rules {
         self.delivered.push(by_link(Side::In).set_mark(MARK));
         self.routed.push(by_link(Side::In).and(&by_link(Side::Out)).set_mark(MARK));
         self.sent.push(from_port.set_mark(MARK));
+        self.sent.push(by_link(Side::Out).icmpv6(REDIRECT..=REDIRECT).counted(Drop));
+        for own in config.pod_cidr.iter() {
+            self.received.push(by_link(Side::In).range(Source, Is, own).counted(Drop));
+        }
 
         for own in options.address.iter() {
             self.leaving.push(by_link(Side::Out).address(Source, own).masquerade());

@@ -51,7 +51,7 @@ pub(crate) fn leads_to_cluster(route: &RouteMessage) -> bool {
 /// Writes the entries, and knows the links that they depend on.
 pub(super) struct Links<'a> {
     network: &'a Network,
-    options: &'a MeshOptions,
+    options: MeshOptions,
     protocol: RouteProtocol,
     /// The name of the vxlan device.
     name: String,
@@ -62,14 +62,14 @@ pub(super) struct Links<'a> {
 }
 
 impl<'a> Links<'a> {
-    pub(super) fn new(network: &'a Network, options: &'a MeshOptions) -> Self {
+    pub(super) fn new(network: &'a Network, options: &MeshOptions) -> Self {
         let protocol = RouteProtocol::Other(PROTOCOL);
         let name = device_name(&network.config.bridge);
-        Self { network, options, protocol, name, device: None, underlay: None }
+        Self { network, options: options.clone(), protocol, name, device: None, underlay: None }
     }
 
     /// The links to the nodes of other clusters.
-    pub(super) fn to_clusters(network: &'a Network, options: &'a MeshOptions) -> Self {
+    pub(super) fn to_clusters(network: &'a Network, options: &MeshOptions) -> Self {
         let name = cluster_set::device_name(&network.config.bridge);
         Self { protocol: CLUSTER_SET_PROTOCOL, name, ..Self::new(network, options) }
     }
@@ -108,7 +108,7 @@ impl<'a> Links<'a> {
         links: &[LinkMessage],
     ) -> Result<u32, NetworkError> {
         let network = self.network;
-        let options = self.options;
+        let options = &self.options;
         self.underlay = link_with(options.address.primary()).await?;
         let mut mtu = mtu(options, network.config.mtu, self.underlay, routes, links);
         if network.config.cluster_cidr.get(IpFamily::V6).is_some() {

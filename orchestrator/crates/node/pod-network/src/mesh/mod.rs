@@ -49,7 +49,9 @@ pub(crate) use self::filter::{TABLE_PREFIX, mark_masters, remove as remove_filte
 use self::links::{Links, device_name};
 pub(crate) use self::links::{leads_to_cluster, pod_mtu, remove_devices};
 pub use self::probe::{Prober, Report};
-pub use self::wireguard::{PublicKey, WIREGUARD_SUFFIX};
+pub use self::wireguard::{
+    Announcement, LOST_RELAYS_LABEL, LostRelays, Member, PublicKey, WIREGUARD_SUFFIX,
+};
 use crate::link::with_netlink;
 use crate::monitor::Monitor;
 use crate::{Network, NetworkError, blocking, firewalld, ipam, kernel};
@@ -65,7 +67,7 @@ const RETRY: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct MeshOptions {
-    /// The node's addresses. vxlan runs between the primary ones.
+    /// The node's addresses, until [`Network::move_to`]. vxlan runs between the primary ones.
     pub address: Ips,
     /// `None` for direct routes and for WireGuard.
     pub vxlan: Option<Vxlan>,
@@ -150,7 +152,7 @@ struct SharedPeers {
     /// Wakes the task that writes the peers of the WireGuard link.
     wireguard_changed: Notify,
     wireguard: Mutex<wireguard::Status>,
-    public_key: watch::Sender<Option<PublicKey>>,
+    announcement: watch::Sender<Option<Announcement>>,
 }
 
 #[derive(Debug, Default)]
@@ -158,8 +160,8 @@ struct Wanted {
     by_name: BTreeMap<String, Peer>,
     /// The names whose change is not in the kernel yet.
     dirty: BTreeSet<String>,
-    /// The masters that can relay for WireGuard, and whether each is Ready.
-    masters: BTreeMap<String, bool>,
+    /// With WireGuard, all Nodes by name.
+    members: BTreeMap<String, Member>,
     /// The addresses at which this node reaches the API.
     api_addresses: BTreeSet<IpAddr>,
 }
@@ -183,12 +185,12 @@ impl Peers {
         self.0.wireguard_changed.notify_one();
     }
 
-    /// Adds, changes or removes a master that can relay for WireGuard. It may be this node.
-    pub fn set_master(&self, name: &str, is_ready: Option<bool>) {
+    /// Adds, changes or removes what WireGuard knows of a Node. It may be this node.
+    pub fn set_member(&self, name: &str, member: Option<Member>) {
         let mut wanted = self.0.wanted.lock();
-        match is_ready {
-            Some(is_ready) => wanted.masters.insert(name.to_owned(), is_ready),
-            None => wanted.masters.remove(name),
+        match member {
+            Some(member) => wanted.members.insert(name.to_owned(), member),
+            None => wanted.members.remove(name),
         };
         self.0.wireguard_changed.notify_one();
     }
@@ -198,9 +200,9 @@ impl Peers {
         self.0.wanted.lock().api_addresses = addresses;
     }
 
-    /// The key of this node's WireGuard link, once [`Network::connect_peers`] has made it.
-    pub fn public_key(&self) -> watch::Receiver<Option<PublicKey>> {
-        self.0.public_key.subscribe()
+    /// What this node must announce, once [`Network::connect_peers`] has made its WireGuard link.
+    pub fn announcement(&self) -> watch::Receiver<Option<Announcement>> {
+        self.0.announcement.subscribe()
     }
 
     fn take_changes(&self) -> Vec<(String, Option<Peer>)> {
@@ -219,8 +221,22 @@ impl Network {
         let Some(port) = options.wireguard_port else { mesh.run().await };
         tokio::select! {
             never = mesh.run() => never,
-            never = wireguard::maintain(&self.config, port, peers) => never,
+            never = wireguard::maintain(self, options, port, peers) => never,
         }
+    }
+
+    /// Makes the network between nodes follow a change of this node's addresses.
+    pub fn move_to(&self, address: Ips) {
+        let before = self.config.mesh.as_ref().map(|mesh| self.present(mesh).address);
+        if before != Some(address) {
+            self.moved_to.send_replace(Some(address));
+        }
+    }
+
+    /// The `options` with this node's present addresses.
+    pub(crate) fn present(&self, options: &MeshOptions) -> MeshOptions {
+        let address = self.moved_to.borrow().unwrap_or(options.address);
+        MeshOptions { address, ..options.clone() }
     }
 
     /// For a node with WireGuard: closes the ways in clear text that an earlier run in another mode
@@ -238,7 +254,7 @@ impl Network {
 /// The state of [`Network::connect_peers`].
 struct Mesh<'a> {
     network: &'a Network,
-    options: &'a MeshOptions,
+    options: MeshOptions,
     wanted: &'a Peers,
     /// The peers that the kernel is being given.
     peers: BTreeMap<String, Peer>,
@@ -251,10 +267,10 @@ struct Mesh<'a> {
 }
 
 impl<'a> Mesh<'a> {
-    fn new(network: &'a Network, options: &'a MeshOptions, wanted: &'a Peers) -> Self {
+    fn new(network: &'a Network, options: &MeshOptions, wanted: &'a Peers) -> Self {
         Self {
             network,
-            options,
+            options: options.clone(),
             wanted,
             peers: BTreeMap::new(),
             index: PeerIndex::default(),
@@ -278,7 +294,8 @@ impl<'a> Mesh<'a> {
 
     /// Starts from whatever is in the kernel. Returns when the kernel's state is in doubt.
     async fn follow(&mut self) -> Result<!, NetworkError> {
-        self.take_changes();
+        let mut moves = self.network.moved_to.subscribe();
+        self.follow_address();
         let mut monitor = self.monitor(None)?;
         self.sync(true).await?;
         let mut retry = Instant::now() + RETRY;
@@ -294,6 +311,11 @@ impl<'a> Mesh<'a> {
                         self.sync(true).await?;
                     }
                 }
+                Ok(()) = moves.changed() => {
+                    self.follow_address();
+                    monitor = self.monitor(monitor)?;
+                    self.sync(true).await?;
+                }
                 lost = self.lost(&mut monitor) => {
                     lost.map_err(kernel("watching the host's network"))?;
                     let rest = async { while self.lost(&mut monitor).await.is_ok() {} };
@@ -306,6 +328,19 @@ impl<'a> Mesh<'a> {
                 }
             }
         }
+    }
+
+    /// Brings all up to date that depends on this node's addresses. A sync must follow.
+    fn follow_address(&mut self) {
+        self.options = self.network.present(&self.options);
+        self.links = Links::new(self.network, &self.options);
+        self.filter = Filter::new(self.network, &self.options);
+
+        let mut wanted = self.wanted.0.wanted.lock();
+        let Wanted { by_name, dirty, .. } = &mut *wanted;
+        dirty.extend(by_name.keys().cloned());
+        drop(wanted);
+        self.take_changes();
     }
 
     /// Whether the node needs the table, and the vxlan device.
@@ -334,8 +369,14 @@ impl<'a> Mesh<'a> {
         let entries = |peer: Option<Peer>| {
             peer.map(|peer| Peer { is_probed: false, public_key: None, ..peer })
         };
+        // Only WireGuard tells two nodes with one address apart.
+        let is_distinct = |peer: &Peer| {
+            self.options.wireguard_port.is_some()
+                || peer.address.primary() != self.options.address.primary()
+        };
         let mut changes = Vec::new();
         for (name, new) in self.wanted.take_changes() {
+            let new = new.filter(is_distinct);
             let old = match new {
                 Some(new) => self.peers.insert(name.clone(), new),
                 None => self.peers.remove(&name),
@@ -358,9 +399,10 @@ impl<'a> Mesh<'a> {
         let names = Vec::from_iter(changes.into_iter().map(|(name, _)| name));
         let new = Vec::from_iter(names.iter().filter_map(|name| self.peers.get(name)).copied());
         let filter = self.filter.clone();
-        let before = addresses(&old);
-        let after = addresses(&new);
-        blocking(move || filter.update(&(&before - &after), &after)).await?;
+        let mut unused = addresses(&old);
+        unused.retain(|address| !self.index.has(*address));
+        let added = addresses(&new);
+        blocking(move || filter.update(&unused, &added)).await?;
         if !self.network.has_plugin() {
             let kept = BTreeSet::from_iter(new.iter().map(|peer| peer.pod_cidr));
             let gone =

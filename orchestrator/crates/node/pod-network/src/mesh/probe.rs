@@ -5,8 +5,9 @@
 //! nothing listens for probes, and a busy or restarting peer passes. With dual stack, only the
 //! primary family is probed.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -25,7 +26,12 @@ pub(super) const PORT: u16 = 33434;
 const PERIOD: Duration = Duration::from_secs(5);
 /// Between the rounds that confirm a failure. Linux answers one probe a second.
 const RECHECK: Duration = Duration::from_secs(1);
+/// Enough to decide about the suspects of the first round.
+const RECHECKS_MAX: usize = 4;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The sizes that are tried on a path that loses large packets.
+const LOWER_MTUS: RangeInclusive<u32> = 580..=1500;
+const MTU_STEP: usize = 10;
 
 /// Why some peers are unreachable, for a condition of the Node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,6 +50,8 @@ pub struct Prober {
     /// The TCP ports of this node. A peer whose `up` runs most likely listens on one of them.
     tcp_ports: Vec<u16>,
     suspects: Suspects,
+    /// While peers lose large packets: the MTU that reaches them, once it is known.
+    working_mtu: Option<u32>,
     started: Instant,
 }
 
@@ -56,6 +64,7 @@ impl Prober {
             wireguard_port: options.wireguard_port,
             tcp_ports: options.tcp_ports.clone(),
             suspects: Suspects::new(name),
+            working_mtu: None,
             started: Instant::now(),
         }
     }
@@ -65,9 +74,8 @@ impl Prober {
     pub async fn next(&mut self) -> Option<Report> {
         sleep(PERIOD).await;
         self.round().await;
-        // Twice is enough for the suspects of the first round.
-        for _ in 0..2 {
-            if self.suspects.is_undecided() {
+        for _ in 0..RECHECKS_MAX {
+            if self.suspects.is_undecided(self.started.elapsed()) {
                 sleep(RECHECK).await;
                 self.round().await;
             }
@@ -78,11 +86,20 @@ impl Prober {
             return Some(report);
         }
 
+        let is_size = |(.., fault): &(&str, Peer, Fault)| *fault == Fault::Size;
+        if !unreachable.is_empty() && unreachable.iter().all(is_size) {
+            if self.working_mtu.is_none() {
+                self.working_mtu = working_mtu(&unreachable, self.mtu()).await;
+            }
+            return Some(size_report(&unreachable, self.mtu(), self.working_mtu));
+        }
+        self.working_mtu = None;
+
         let may_be_down = self.tcp_ports.is_empty()
             || unreachable
                 .iter()
                 .any(|(.., fault)| matches!(fault, Fault::Stopped | Fault::Silent));
-        report(&unreachable, self.vxlan, self.mtu(), may_be_down)
+        report(&unreachable, self.vxlan, may_be_down)
     }
 
     fn wireguard_report(&self, unreachable: &[(&str, Peer, Fault)]) -> Option<Report> {
@@ -113,14 +130,33 @@ async fn probe(peer: &Peer, mtu: u32, tcp_ports: &[u16], is_suspect: bool) -> Op
     let gateway = peer.gateway().primary();
     let machine = peer.address.primary();
     let small = async |address| is_suspect && answers(address, 0).await;
-    let full = answers(gateway, mtu.saturating_sub(udp_header_bytes(gateway.family())));
-    match tokio::join!(full, small(gateway), small(machine)) {
+    // With WireGuard, the machine's address may be a stranger's at this site.
+    let machine_answers = async { !peer.is_encrypted && small(machine).await };
+    match tokio::join!(answers(gateway, mtu), small(gateway), machine_answers) {
         (true, ..) => None,
         (false, true, _) => Some(Fault::Size),
+        (false, false, _) if peer.is_encrypted => Some(Fault::Blocked),
         (false, false, true) if refuses_all(machine, tcp_ports).await => Some(Fault::Stopped),
         (false, false, true) => Some(Fault::Blocked),
         (false, false, false) => Some(Fault::Silent),
     }
+}
+
+/// The largest MTU below `mtu` that reaches all these peers. The largest probe leaves first, so the
+/// rate limit for answers drops those to smaller ones.
+async fn working_mtu(peers: &[(&str, Peer, Fault)], mtu: u32) -> Option<u32> {
+    let mut sizes: Vec<u32> = LOWER_MTUS.rev().step_by(MTU_STEP).collect();
+    sizes.retain(|size| *size < mtu);
+
+    for (_, peer, _) in peers {
+        let mut probes = Vec::new();
+        for size in &sizes {
+            probes.push(send(peer.gateway().primary(), *size).await.ok()?);
+        }
+        let answered = join_all(probes.iter().map(|it| is_refused(it, ANSWER_TIMEOUT))).await;
+        sizes.drain(..answered.iter().position(|is_answered| *is_answered)?);
+    }
+    sizes.first().copied()
 }
 
 async fn refuses_all(address: IpAddr, ports: &[u16]) -> bool {
@@ -133,29 +169,55 @@ async fn refuses_all(address: IpAddr, ports: &[u16]) -> bool {
     !ports.is_empty()
 }
 
-async fn answers(address: IpAddr, bytes: u32) -> bool {
-    let exchange = async {
-        let socket = UdpSocket::bind((address.family().unspecified(), 0)).await?;
-        socket.connect((address, PORT)).await?;
-        socket.send(&vec![0; bytes as usize]).await?;
-        socket.recv(&mut [0]).await
+/// Tries twice, since other ICMP messages may have used up the peer's rate limit for a moment.
+async fn answers(address: IpAddr, size: u32) -> bool {
+    let attempt = async |delay| {
+        sleep(delay).await;
+        let Ok(socket) = send(address, size).await else { return false };
+        is_refused(&socket, ANSWER_TIMEOUT - delay).await
     };
-    match timeout(ANSWER_TIMEOUT, exchange).await {
+    tokio::select! {
+        true = attempt(Duration::ZERO) => true,
+        true = attempt(ANSWER_TIMEOUT / 2) => true,
+        else => false,
+    }
+}
+
+/// Sends a packet that has this size with its headers, or else an empty one.
+async fn send(address: IpAddr, size: u32) -> io::Result<UdpSocket> {
+    let payload = vec![0; size.saturating_sub(udp_header_bytes(address.family())) as usize];
+    let socket = UdpSocket::bind((address.family().unspecified(), 0)).await?;
+    socket.connect((address, PORT)).await?;
+    socket.send(&payload).await?;
+    Ok(socket)
+}
+
+async fn is_refused(socket: &UdpSocket, patience: Duration) -> bool {
+    match timeout(patience, socket.recv(&mut [0])).await {
         Ok(Ok(_)) => true,
         Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
         Err(_) => false,
     }
 }
 
+fn size_report(peers: &[(&str, Peer, Fault)], mtu: u32, working_mtu: Option<u32>) -> Report {
+    let flag = working_mtu.map_or_else(|| "a lower --mtu".to_owned(), |mtu| format!("--mtu {mtu}"));
+    let message = format!(
+        "small packets reach the pods of {}, but those of {mtu} bytes do not; start the nodes with \
+         {flag}",
+        names(peers.iter())
+    );
+    Report { reason: "LargePacketsLost", message }
+}
+
+/// The report for the peers that no packet reaches.
 fn report(
     unreachable: &[(&str, Peer, Fault)],
     vxlan: Option<Vxlan>,
-    mtu: u32,
     may_be_down: bool,
 ) -> Option<Report> {
-    // Peers that nothing reaches come before those that lose only large packets.
-    let is_size = unreachable.iter().all(|(.., fault)| *fault == Fault::Size);
-    let named = unreachable.iter().filter(|(.., fault)| (*fault == Fault::Size) == is_size);
+    const ACROSS_NAT: &str = "Across NAT, use WireGuard (--pod-network wireguard)";
+    let named = unreachable.iter().filter(|(.., fault)| *fault != Fault::Size);
     let Peer { is_encapsulated, is_encrypted, .. } = named.clone().next()?.1;
     let more = if unreachable.len() == ROUND_MAX { " and perhaps more" } else { "" };
     let pods = format!("the pods of {}{more}", names(named));
@@ -163,13 +225,6 @@ fn report(
 
     let vxlan = if is_encapsulated { vxlan } else { None };
     let (reason, message) = match vxlan {
-        _ if is_size => (
-            "LargePacketsLost",
-            format!(
-                "small packets reach {pods}, but those of {mtu} bytes do not; start the nodes with \
-                 a lower --mtu"
-            ),
-        ),
         _ if is_encrypted => (
             "NoHandshake",
             format!("cannot reach {pods}, which take only WireGuard; this node does not use it"),
@@ -178,16 +233,16 @@ fn report(
             "VxlanBlocked",
             format!(
                 "cannot reach {pods} by vxlan; {first}allow UDP port {port} between the nodes, in \
-                 both directions. If it is open, turn off checksum offload, as VMware needs \
-                 (ethtool -K VXLAN_DEVICE tx-checksum-ip-generic off), or choose another \
-                 --vxlan-port"
+                 both directions. {ACROSS_NAT}. If the port is open, turn off checksum offload, as \
+                 VMware needs (ethtool -K VXLAN_DEVICE tx-checksum-ip-generic off), or choose \
+                 another --vxlan-port"
             ),
         ),
         None => (
             "DirectRouteFailed",
             format!(
                 "cannot reach {pods} by a direct route; {first}the nodes must be on one link that \
-                 passes the addresses of pods, or else use --pod-network vxlan"
+                 passes the addresses of pods, or else use --pod-network vxlan. {ACROSS_NAT}"
             ),
         ),
     };

@@ -18,15 +18,15 @@ const FAILURES_MIN: u32 = 3;
 /// one that is still Ready after this time is cut off from this node only.
 const SILENCE_MIN: Duration = Duration::from_secs(75);
 
-/// The first handshake of WireGuard may take several tries, at several addresses.
-const HANDSHAKE_GRACE: Duration = Duration::from_secs(20);
+/// WireGuard replaces a failed path within this time, if it can.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(6);
 
 /// How a probe failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// Small packets reach its pods, and those of full size do not.
     Size,
-    /// The machine answers, and its pod network does not.
+    /// Its pod network does not answer, though the machine does, or is not asked.
     Blocked,
     /// The same, but its ports are closed too, as after a boot while `up` does not run.
     Stopped,
@@ -87,28 +87,39 @@ impl Suspects {
             None => (1, now),
             // A peer that starts opens its ports before it has its routes.
             Some(old) if old.fault == Fault::Stopped && fault == Some(Fault::Blocked) => (1, now),
+            // A path that comes up between two packets of one probe looks like that, once.
+            Some(old) if old.fault != Fault::Size && fault == Some(Fault::Size) => (1, now),
             Some(old) => (old.failures + 1, old.since),
         };
         self.by_name.extend(fault.map(|fault| (name, Suspect { peer, fault, failures, since })));
     }
 
-    /// Whether a suspect needs further probes before anything can be said.
-    pub(super) fn is_undecided(&self) -> bool {
-        self.by_name.values().any(|suspect| suspect.failures < FAILURES_MIN)
+    /// Whether a few more probes would decide about a suspect.
+    pub(super) fn is_undecided(&self, now: Duration) -> bool {
+        let is_soon = |suspect: &Suspect| suspect.grace() <= REPLACEMENT_TIME;
+        self.by_name.values().any(|suspect| {
+            suspect.failures < FAILURES_MIN || (is_soon(suspect) && !suspect.is_sure(now))
+        })
     }
 
     /// The suspects that count as unreachable, by name.
     pub(super) fn unreachable(&self, now: Duration) -> Vec<(&str, Peer, Fault)> {
-        let is_sure = |suspect: &Suspect| {
-            let grace = match suspect.fault {
-                Fault::Stopped | Fault::Silent => SILENCE_MIN,
-                Fault::Blocked if suspect.peer.is_encrypted => HANDSHAKE_GRACE,
-                Fault::Blocked | Fault::Size => Duration::ZERO,
-            };
-            suspect.failures >= FAILURES_MIN && now >= suspect.since + grace
-        };
-        let sure = self.by_name.iter().filter(|(_, suspect)| is_sure(suspect));
+        let sure = self.by_name.iter().filter(|(_, suspect)| suspect.is_sure(now));
         sure.map(|(name, suspect)| (name.as_str(), suspect.peer, suspect.fault)).collect()
+    }
+}
+
+impl Suspect {
+    fn grace(&self) -> Duration {
+        match self.fault {
+            Fault::Stopped | Fault::Silent => SILENCE_MIN,
+            Fault::Blocked if self.peer.is_encrypted => REPLACEMENT_TIME,
+            Fault::Blocked | Fault::Size => Duration::ZERO,
+        }
+    }
+
+    fn is_sure(&self, now: Duration) -> bool {
+        self.failures >= FAILURES_MIN && now >= self.since + self.grace()
     }
 }
 
@@ -164,6 +175,17 @@ mod tests {
             assert_eq!(run(&mut suspects, &peers, second, |_| Some(Fault::Stopped)), "");
         }
         let named = [50, 51, 52].map(|at| run(&mut suspects, &peers, at, |_| Some(Fault::Blocked)));
+        assert_eq!(named, ["", "", "n0000"]);
+    }
+
+    #[test]
+    fn a_path_that_comes_up_during_a_probe_loses_no_large_packets() {
+        let peers = peers(1);
+        let mut suspects = Suspects::new("own");
+        for second in 0..5 {
+            run(&mut suspects, &peers, second, |_| Some(Fault::Silent));
+        }
+        let named = [5, 6, 7].map(|at| run(&mut suspects, &peers, at, |_| Some(Fault::Size)));
         assert_eq!(named, ["", "", "n0000"]);
     }
 

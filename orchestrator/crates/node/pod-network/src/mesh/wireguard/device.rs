@@ -38,9 +38,10 @@ impl fmt::Display for PublicKey {
 }
 
 /// What a device reports of itself.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Device {
-    /// `None` until the device has a private key.
+    /// `None` until the device is given one.
+    pub(super) private_key: Option<PrivateKey>,
     pub(super) public_key: Option<PublicKey>,
     pub(super) port: u16,
     pub(super) peers: BTreeMap<PublicKey, PeerState>,
@@ -49,6 +50,7 @@ pub(super) struct Device {
 /// What a device reports of a peer.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct PeerState {
+    pub(super) endpoint: Option<SocketAddr>,
     pub(super) allowed_ips: BTreeSet<IpRange>,
     /// Since the Unix epoch; zero if there has been no handshake.
     pub(super) last_handshake: Duration,

@@ -110,6 +110,13 @@ fn encode_endpoint(endpoint: SocketAddr) -> Vec<u8> {
     }
 }
 
+/// The inverse of [`encode_endpoint`].
+fn parse_endpoint(bytes: &[u8]) -> Option<SocketAddr> {
+    let is_ipv4 = bytes.starts_with(&AF_INET.to_ne_bytes());
+    let address = from_octets(bytes.get(if is_ipv4 { 4..8 } else { 8..24 })?)?;
+    Some(SocketAddr::new(address, u16::from_be_bytes([bytes[2], bytes[3]])))
+}
+
 fn encode_range(range: IpRange) -> Vec<u8> {
     let family = if range.network().is_ipv4() { AF_INET } else { AF_INET6 };
     let parts = [
@@ -134,6 +141,7 @@ fn list(kind: u16, items: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
 fn parse(messages: &[Vec<u8>]) -> Option<Device> {
     let first = messages.first()?;
     let mut device = Device {
+        private_key: leading(first, WGDEVICE_A_PRIVATE_KEY),
         public_key: leading(first, WGDEVICE_A_PUBLIC_KEY).map(PublicKey),
         port: leading(first, WGDEVICE_A_LISTEN_PORT).map_or(0, u16::from_ne_bytes),
         ..Device::default()
@@ -141,6 +149,9 @@ fn parse(messages: &[Vec<u8>]) -> Option<Device> {
 
     for peer in messages.iter().flat_map(|message| items(message, WGDEVICE_A_PEERS)) {
         let state = device.peers.entry(PublicKey(leading(peer, WGPEER_A_PUBLIC_KEY)?)).or_default();
+        if let Some(endpoint) = find(peer, WGPEER_A_ENDPOINT) {
+            state.endpoint = parse_endpoint(endpoint);
+        }
         if let Some(seconds) = leading(peer, WGPEER_A_LAST_HANDSHAKE_TIME) {
             state.last_handshake = Duration::from_secs(u64::from_ne_bytes(seconds));
         }
@@ -188,5 +199,8 @@ mod tests {
         let ipv6 = encoded("[fd00::7]:258");
         assert_eq!(ipv6.len(), size_of::<nix::libc::sockaddr_in6>());
         assert_eq!((ipv6[8], ipv6[23]), (0xfd, 7));
+
+        assert_eq!(parse_endpoint(&ipv4), "192.0.2.1:258".parse().ok());
+        assert_eq!(parse_endpoint(&ipv6), "[fd00::7]:258".parse().ok());
     }
 }

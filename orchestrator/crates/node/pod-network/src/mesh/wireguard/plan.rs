@@ -1,292 +1,418 @@
-//! Which peers a WireGuard device gets, with which endpoints and allowed IPs. Pure.
+//! Which peers a WireGuard device gets, with which allowed IPs, and which of them to probe. Pure.
 //!
 //! WireGuard sends a packet to the peer whose allowed IPs match its destination best, and accepts
 //! one only from the peer whose allowed IPs match its source best. On a node at home:
 //!
 //! ```text
-//! peer master   10.244.0.0/16    the relay
-//! peer near     10.244.1.0/24    has a recent handshake
-//! peer far      (none)           has no handshake, so the relay carries 10.244.2.0/24
+//! peer m1     10.244.0.0/16                  the usual relay
+//! peer m2     10.244.1.0/24 10.244.4.0/24    its own range, and that of a node that has lost m1
+//! peer near   10.244.2.0/24                  has a direct path
+//! peer far    (none)                         has none, so m1 carries 10.244.3.0/24
 //! ```
 //!
-//! So both ends must choose the same way. They do without a message: a handshake is seen by both or
-//! by neither, and both elect the relay from the same Nodes. Keep-alives need no allowed IPs, so
-//! handshakes are tried and renewed whichever way the traffic takes.
+//! So both ends must choose the same way: `session` says whether it is direct, and `relays` through
+//! which master it leads otherwise. Handshakes need no allowed IPs, so the search for a direct path
+//! goes on meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use object_model::{IpRange, IpRanges};
 
-use super::device::{Device, KEEPALIVE_S, PeerState, PeerUpdate, PublicKey};
-use crate::mesh::Wanted;
+use super::device::{Device, PeerState, PeerUpdate, PublicKey};
+use super::endpoints::{Candidates, Site};
+use super::relays::{LostRelays, Member, Relays};
+use super::session::{Now, Pace, Session};
+use crate::mesh::{Peer, Wanted};
 
-/// A session lasts 180 s at most. The next keep-alive renews it, and may need two retries.
-const HANDSHAKE_AGE_MAX: Duration = Duration::from_secs(180 + KEEPALIVE_S as u64 + 10);
-/// How long one endpoint is tried. WireGuard repeats a handshake every 5 s.
-const ENDPOINT_TURN: Duration = Duration::from_secs(7);
-/// Bounds a peer's update, however many Nodes announce its key.
-const RANGES_MAX: usize = 256;
+/// Bounds a peer's update, which must fit into one netlink attribute.
+const RANGES_MAX: usize = 1024;
+/// The most probes of one plan. In a large cluster, each peer's turn comes less often.
+const PROBES_MAX: usize = 64;
 
-/// The master that relays: the first by name of those that are Ready, or else of all.
-pub(super) fn relay(wanted: &Wanted) -> Option<&str> {
-    let first = wanted.masters.iter().min_by_key(|(_, is_ready)| !**is_ready);
-    first.map(|(name, _)| name.as_str())
+/// What to do after one look at the device.
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// In the order in which they must be applied.
+    pub(super) updates: Vec<(PublicKey, PeerUpdate)>,
+    /// The peers to probe, with their addresses on the link.
+    pub(super) probes: Vec<(PublicKey, IpAddr)>,
+    /// The peers that have a direct path.
+    pub(super) connected: BTreeSet<PublicKey>,
+    pub(super) lost_relays: LostRelays,
 }
 
-/// The peer that a device should have for one key.
-#[derive(Debug, Default)]
-pub(super) struct DesiredPeer {
-    ranges: BTreeSet<IpRange>,
-    /// The addresses that are tried in turn while there is no handshake.
-    candidates: Vec<IpAddr>,
-    is_relay: bool,
-}
-
-/// A Node that announces the key of another adds to that peer, so it cuts off only itself.
-pub(super) fn desired_peers(
-    wanted: &Wanted,
-    cluster: IpRanges,
-) -> BTreeMap<PublicKey, DesiredPeer> {
-    let relay = relay(wanted);
-    let mut peers = BTreeMap::<PublicKey, DesiredPeer>::new();
-    for (name, node) in &wanted.by_name {
-        let Some(key) = node.public_key else { continue };
-        let is_relay = relay == Some(name);
-        let peer = peers.entry(key).or_default();
-        peer.is_relay |= is_relay;
-        peer.ranges.extend(if is_relay { cluster } else { node.pod_cidr }.iter());
-        peer.candidates.extend(node.address.iter());
-
-        // A cloud's master may not know its public address, but this node has joined by it. A
-        // handshake that reaches another master is ignored there.
-        if wanted.masters.contains_key(name) {
-            let is_new = |address: &&IpAddr| node.address.iter().all(|own| own != **address);
-            peer.candidates.extend(wanted.api_addresses.iter().filter(is_new));
-        }
-    }
-    peers
-}
-
-/// One moment, on both clocks.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Now {
-    pub(super) monotonic: Duration,
-    /// Since the Unix epoch.
-    pub(super) wall: Duration,
-}
-
-/// Remembers the handshakes and the tried endpoints of a device's peers.
-#[derive(Debug, Default)]
+/// Remembers the state of the direct path to each peer of a device.
+#[derive(Debug)]
 pub(super) struct Planner {
+    cluster: IpRanges,
+    /// The [`Member::number`] of this node.
+    number: u64,
     sessions: BTreeMap<PublicKey, Session>,
 }
 
-#[derive(Debug, Default)]
-struct Session {
-    /// As the device reported it last.
-    last_handshake: Duration,
-    /// When that handshake is too old, on the monotonic clock.
-    expires: Duration,
-    endpoints_tried: usize,
-    next_turn: Duration,
+/// Another node that has announced a key.
+struct Node<'a> {
+    name: &'a str,
+    key: PublicKey,
+    peer: &'a Peer,
+    member: &'a Member,
 }
 
 impl Planner {
-    /// The updates that make `device` as desired, the removals first.
-    pub(super) fn plan(
-        &mut self,
-        desired: &BTreeMap<PublicKey, DesiredPeer>,
-        device: &Device,
-        now: Now,
-    ) -> Vec<(PublicKey, PeerUpdate)> {
-        self.sessions.retain(|key, _| desired.contains_key(key) && device.peers.contains_key(key));
-        let removed = device.peers.keys().filter(|key| !desired.contains_key(key));
-        let mut updates = Vec::from_iter(removed.map(|key| (*key, PeerUpdate::Remove)));
-
-        let has_relay = desired.values().any(|peer| peer.is_relay);
-        let absent = PeerState::default();
-        for (key, peer) in desired.iter().filter(|(key, _)| Some(**key) != device.public_key) {
-            let state = device.peers.get(key).unwrap_or(&absent);
-            let session = self.sessions.entry(*key).or_insert_with(|| Session::adopt(state, now));
-            session.observe(state, now);
-
-            // With a handshake, the device has learned an endpoint that works, and follows it.
-            let is_connected = session.is_connected(now);
-            let address = if is_connected { None } else { session.next_candidate(peer, now) };
-            let endpoint = address.map(|address| SocketAddr::new(address, device.port));
-
-            let mut ranges = BTreeSet::new();
-            if is_connected || peer.is_relay || !has_relay {
-                ranges.extend(peer.ranges.iter().take(RANGES_MAX));
-            }
-            let allowed_ips = (ranges != state.allowed_ips).then_some(ranges);
-
-            if endpoint.is_some() || allowed_ips.is_some() {
-                updates.push((*key, PeerUpdate::Set { endpoint, allowed_ips }));
-            }
-        }
-        updates
+    /// For the node that has the ranges `pods`.
+    pub(super) fn new(cluster: IpRanges, pods: IpRanges) -> Self {
+        let number = cluster.primary().index_of(pods.primary()).unwrap_or(u64::MAX);
+        Self { cluster, number, sessions: BTreeMap::new() }
     }
 
-    /// The peers that have a recent handshake.
-    pub(super) fn connected(&self, now: Now) -> BTreeSet<PublicKey> {
-        let connected = self.sessions.iter().filter(|(_, session)| session.is_connected(now));
+    pub(super) fn probe_answered(&mut self, key: PublicKey) {
+        if let Some(session) = self.sessions.get_mut(&key) {
+            session.probe_answered();
+        }
+    }
+
+    pub(super) fn plan(&mut self, wanted: &Wanted, site: &Site, device: &Device, now: Now) -> Plan {
+        let unregistered = Member { number: self.number, ..Member::default() };
+        let own = wanted.members.values().find(|member| member.number == self.number);
+        let own = own.unwrap_or(&unregistered);
+        let nodes = nodes(wanted, device);
+
+        let connected = self.observe(&nodes, device, now);
+        let is_connected =
+            |name: &str| nodes.get(name).is_some_and(|node| connected.contains(&node.key));
+        let relays = Relays::new(wanted, own, is_connected);
+        let mut allowed_ips = allowed_ips(&nodes, &connected, &relays, self.cluster);
+
+        let removed = device.peers.keys().filter(|key| !self.sessions.contains_key(key));
+        let mut updates: Vec<_> = removed.map(|key| (*key, PeerUpdate::Remove)).collect();
+        for node in nodes.values() {
+            let mut candidates = Candidates::default();
+            if !connected.contains(&node.key) {
+                candidates = Candidates::new(site, own, node.member, node.peer.address);
+                if node.member.can_relay {
+                    candidates.add_api_addresses(site, wanted, node.name);
+                }
+            }
+            let ranges = allowed_ips.remove(&node.key).unwrap_or_default();
+            let changes = self.update(node, &candidates, ranges, device, now.monotonic);
+            updates.extend(changes.into_iter().map(|update| (node.key, update)));
+        }
+
+        let probes = self.probes(&nodes, now.monotonic);
+        Plan { updates, probes, connected, lost_relays: relays.lost }
+    }
+
+    /// Brings the sessions up to date. Returns the peers that have a direct path.
+    fn observe(&mut self, nodes: &Nodes<'_>, device: &Device, now: Now) -> BTreeSet<PublicKey> {
+        let mut before = std::mem::take(&mut self.sessions);
+        let absent = PeerState::default();
+        for key in nodes.values().map(|node| node.key) {
+            // A device that lacks the peer is new, and may have another port.
+            let state = device.peers.get(&key);
+            let known = state.and_then(|_| before.remove(&key));
+            let state = state.unwrap_or(&absent);
+
+            let mut session = known.unwrap_or_else(|| Session::adopt(state, now));
+            session.observe(state, now.monotonic);
+            self.sessions.insert(key, session);
+        }
+
+        let connected = self.sessions.iter().filter(|(_, it)| it.is_connected(now.monotonic));
         connected.map(|(key, _)| *key).collect()
+    }
+
+    /// The updates that give one peer its `ranges`, and the endpoint whose turn it is.
+    fn update(
+        &mut self,
+        node: &Node<'_>,
+        candidates: &Candidates,
+        ranges: BTreeSet<IpRange>,
+        device: &Device,
+        now: Duration,
+    ) -> Vec<PeerUpdate> {
+        let pace = Pace {
+            is_probed: node.is_probed(),
+            is_master: node.member.can_relay,
+            is_staggered: self.number < node.member.number,
+        };
+        let absent = PeerState::default();
+        let present = device.peers.get(&node.key);
+        let session = self.sessions.get_mut(&node.key).expect("each node has been observed");
+        let turn =
+            session.next_turn(candidates, pace, present.unwrap_or(&absent), device.port, now);
+        let endpoint = turn.as_ref().and_then(|turn| turn.endpoint);
+
+        let ranges: BTreeSet<_> = ranges.into_iter().take(RANGES_MAX).collect();
+        let Some(present) = present else {
+            return vec![PeerUpdate::Set { endpoint, allowed_ips: Some(ranges) }];
+        };
+        if turn.is_some_and(|turn| turn.discards_session) {
+            return vec![
+                PeerUpdate::Remove,
+                PeerUpdate::Set { endpoint, allowed_ips: Some(ranges) },
+            ];
+        }
+
+        let allowed_ips = (ranges != present.allowed_ips).then_some(ranges);
+        if endpoint.is_none() && allowed_ips.is_none() {
+            return Vec::new();
+        }
+        vec![PeerUpdate::Set { endpoint, allowed_ips }]
+    }
+
+    /// Picks the probes to send: first to suspects and masters, then to those that waited longest.
+    fn probes(&mut self, nodes: &Nodes<'_>, now: Duration) -> Vec<(PublicKey, IpAddr)> {
+        let mut due = Vec::new();
+        for node in nodes.values().filter(|node| node.is_probed()) {
+            let session = &self.sessions[&node.key];
+            if session.is_connected(now) && session.is_probe_due(now) {
+                let can_wait = !session.is_suspect() && !node.member.can_relay;
+                due.push((can_wait, session.last_probe(), node));
+            }
+        }
+        due.sort_by_key(|(can_wait, last_probe, _)| (*can_wait, *last_probe));
+
+        let mut probes = Vec::new();
+        for (.., node) in due.into_iter().take(PROBES_MAX) {
+            self.sessions.entry(node.key).and_modify(|session| session.probe_sent(now));
+            probes.push((node.key, node.peer.gateway().primary()));
+        }
+        probes
     }
 }
 
-impl Session {
-    /// The wall clock can jump, so it dates only a handshake from before this process.
-    fn adopt(state: &PeerState, now: Now) -> Self {
-        let last_handshake = state.last_handshake;
-        let age = now.wall.saturating_sub(last_handshake);
-        let expires = now.monotonic + HANDSHAKE_AGE_MAX.saturating_sub(age);
-        Self { last_handshake, expires, ..Self::default() }
+impl Node<'_> {
+    fn is_probed(&self) -> bool {
+        self.member.lost_relays.is_some()
     }
+}
 
-    fn observe(&mut self, state: &PeerState, now: Now) {
-        if state.last_handshake != self.last_handshake {
-            self.last_handshake = state.last_handshake;
-            self.expires = now.monotonic + HANDSHAKE_AGE_MAX;
+/// By name.
+type Nodes<'a> = BTreeMap<&'a str, Node<'a>>;
+
+/// The API server lets no two Nodes announce one key. If two have it all the same, the first counts.
+fn nodes<'a>(wanted: &'a Wanted, device: &Device) -> Nodes<'a> {
+    let mut keys: BTreeSet<_> = device.public_key.into_iter().collect();
+    let mut nodes = Nodes::new();
+    for (name, peer) in &wanted.by_name {
+        if let Some(key) = peer.public_key
+            && let Some(member) = wanted.members.get(name)
+            && keys.insert(key)
+        {
+            nodes.insert(name, Node { name, key, peer, member });
         }
     }
+    nodes
+}
 
-    fn is_connected(&self, now: Now) -> bool {
-        !self.last_handshake.is_zero() && now.monotonic < self.expires
-    }
+/// Gives each node's ranges to the peer that carries them. Without a relay that is the node itself,
+/// so that traffic flows as soon as there is a handshake.
+fn allowed_ips(
+    nodes: &Nodes<'_>,
+    connected: &BTreeSet<PublicKey>,
+    relays: &Relays<'_>,
+    cluster: IpRanges,
+) -> BTreeMap<PublicKey, BTreeSet<IpRange>> {
+    let key_of = |name: Option<&str>| Some(nodes.get(name?)?.key);
+    let usual = key_of(relays.usual());
 
-    /// The address whose turn begins now, if any.
-    fn next_candidate(&mut self, peer: &DesiredPeer, now: Now) -> Option<IpAddr> {
-        if now.monotonic < self.next_turn {
-            return None;
+    let mut allowed = BTreeMap::<PublicKey, BTreeSet<IpRange>>::new();
+    allowed.extend(usual.map(|key| (key, cluster.iter().collect())));
+    for node in nodes.values() {
+        let relay = if connected.contains(&node.key) { None } else { relays.to(node.member) };
+        let carrier = key_of(relay).unwrap_or(node.key);
+        if Some(carrier) != usual {
+            allowed.entry(carrier).or_default().extend(node.peer.pod_cidr.iter());
         }
-        let nth = self.endpoints_tried.checked_rem(peer.candidates.len())?;
-        self.endpoints_tried = nth + 1;
-        self.next_turn = now.monotonic + ENDPOINT_TURN;
-        Some(peer.candidates[nth])
     }
+    allowed
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Peer;
 
-    /// A node with the peers `n1`, a master, and `n2`.
-    struct Node {
+    const POLL_MS: u64 = 500;
+
+    /// The node `n0`, with the masters `n1` and `n2`, and the node `n3`.
+    struct Own {
         wanted: Wanted,
         device: Device,
         planner: Planner,
-        /// The wall clock at second 0.
-        epoch_s: u64,
+        /// The peers that answer neither handshakes nor probes.
+        silent: Vec<u8>,
+        now_ms: u64,
+        /// The wall clock at the start.
+        epoch: Duration,
+        probes_max: usize,
     }
 
-    impl Node {
-        fn new() -> Self {
+    fn planner() -> Planner {
+        Planner::new("10.0.0.0/16".parse().expect("valid"), "10.0.0.0/24".parse().expect("valid"))
+    }
+
+    impl Own {
+        /// All `peers` are connected, and a probe of each is due at the next poll.
+        fn connected(peers: u8) -> Self {
             let mut wanted = Wanted::default();
-            for n in [1, 2] {
+            for n in 1..=peers {
                 let range = format!("10.0.{n}.0/24").parse().expect("a range");
                 let mut peer = Peer::new(range, IpAddr::from([192, 0, 2, n]).into());
                 peer.public_key = Some(PublicKey([n; 32]));
                 wanted.by_name.insert(format!("n{n}"), peer);
+
+                let lost_relays = Some(LostRelays::default());
+                let member = Member { number: n.into(), lost_relays, ..Member::default() };
+                wanted.members.insert(format!("n{n}"), Member { can_relay: n <= 2, ..member });
             }
-            wanted.masters.insert("n1".to_owned(), true);
-            Self { wanted, device: Device::default(), planner: Planner::default(), epoch_s: 9000 }
+
+            let mut own = Self {
+                wanted,
+                device: Device::default(),
+                planner: planner(),
+                silent: Vec::new(),
+                now_ms: 0,
+                epoch: Duration::from_secs(9000),
+                probes_max: 0,
+            };
+            own.run(1000);
+            own
         }
 
-        /// Both peers have had a handshake at second 1.
-        fn connected() -> Self {
-            let mut node = Self::new();
-            assert_eq!(node.sync(0), "1@192.0.2.1 1=10.0.0.0/16 2@192.0.2.2");
-            node.handshake(1, 1);
-            node.handshake(2, 1);
-            assert_eq!(node.sync(1), "2=10.0.2.0/24");
-            node
+        fn member(&mut self, name: &str) -> &mut Member {
+            self.wanted.members.get_mut(name).expect("a member")
         }
 
-        fn handshake(&mut self, n: u8, second: u64) {
-            let peer = self.device.peers.get_mut(&PublicKey([n; 32])).expect("a peer");
-            peer.last_handshake = Duration::from_secs(self.epoch_s + second);
-        }
-
-        /// Applies a plan, and returns it as `-PEER`, `PEER@ENDPOINT` and `PEER=ALLOWED_IPS`.
-        fn sync(&mut self, second: u64) -> String {
-            let [monotonic, wall] = [second, self.epoch_s + second].map(Duration::from_secs);
-            let desired = desired_peers(&self.wanted, "10.0.0.0/16".parse().expect("a range"));
+        /// Lets time pass. Returns the updates as `-PEER`, `PEER@ENDPOINT` and `PEER=ALLOWED_IPS`.
+        fn run(&mut self, duration_ms: u64) -> String {
+            let site = Site { address: IpAddr::from([192, 0, 2, 0]).into(), networks: Vec::new() };
             let mut words = Vec::new();
-            for (key, update) in self.planner.plan(&desired, &self.device, Now { monotonic, wall })
-            {
-                let n = key.0[0];
-                let PeerUpdate::Set { endpoint, allowed_ips } = update else {
-                    self.device.peers.remove(&key);
-                    words.push(format!("-{n}"));
-                    continue;
-                };
-                let state = self.device.peers.entry(key).or_default();
-                words.extend(endpoint.map(|endpoint| format!("{n}@{}", endpoint.ip())));
-                if let Some(ranges) = allowed_ips {
-                    let texts = Vec::from_iter(ranges.iter().map(IpRange::to_string));
-                    words.push(format!("{n}={}", texts.join(",")));
-                    state.allowed_ips = ranges;
+            for _ in 0..duration_ms / POLL_MS {
+                self.now_ms += POLL_MS;
+                let monotonic = Duration::from_millis(self.now_ms);
+                let now = Now { monotonic, wall: self.epoch + monotonic };
+                let plan = self.planner.plan(&self.wanted, &site, &self.device, now);
+
+                for (key, update) in plan.updates {
+                    words.extend(self.apply(key, update, now));
+                }
+                self.probes_max = self.probes_max.max(plan.probes.len());
+                for (key, _) in plan.probes {
+                    if !self.silent.contains(&key.0[0]) {
+                        self.planner.probe_answered(key);
+                    }
                 }
             }
             words.join(" ")
         }
+
+        fn apply(&mut self, key: PublicKey, update: PeerUpdate, now: Now) -> Vec<String> {
+            let n = key.0[0];
+            let PeerUpdate::Set { endpoint, allowed_ips } = update else {
+                self.device.peers.remove(&key);
+                return vec![format!("-{n}")];
+            };
+
+            let mut words = Vec::new();
+            let state = self.device.peers.entry(key).or_default();
+            if let Some(endpoint) = endpoint {
+                words.push(format!("{n}@{}", endpoint.ip()));
+                state.endpoint = Some(endpoint);
+                if !self.silent.contains(&n) {
+                    state.last_handshake = now.wall;
+                }
+            }
+            if let Some(ranges) = allowed_ips {
+                let texts: Vec<_> = ranges.iter().map(IpRange::to_string).collect();
+                words.push(format!("{n}={}", texts.join(",")));
+                state.allowed_ips = ranges;
+            }
+            words
+        }
     }
 
     #[test]
-    fn a_peer_is_relayed_again_when_its_handshake_expires() {
-        let mut node = Node::connected();
-        node.handshake(1, 200);
-        assert_eq!(node.sync(215), "");
-        assert_eq!(node.sync(216), "2@192.0.2.2 2=");
+    fn a_silent_peer_is_relayed_within_seconds_until_it_has_a_handshake() {
+        let mut own = Own::connected(3);
+        own.silent = vec![3];
+        assert_eq!(own.run(3000), "");
+        assert_eq!(own.run(500), "-3 3@192.0.2.3 3=");
+
+        own.silent.clear();
+        assert_eq!(own.run(3000), "-3 3@192.0.2.3 3= 3=10.0.3.0/24");
+        assert_eq!(own.run(60_000), "");
     }
 
     #[test]
-    fn neither_a_restart_nor_a_jump_of_the_clock_touches_a_working_peer() {
-        let mut node = Node::connected();
-        node.planner = Planner::default();
-        assert_eq!(node.sync(100), "");
-        node.epoch_s += 3600;
-        assert_eq!(node.sync(101), "");
+    fn the_next_master_carries_the_cluster_and_the_range_of_a_dead_relay() {
+        let mut own = Own::connected(3);
+        own.silent = vec![1];
+        assert_eq!(own.run(3500), "-1 1@192.0.2.1 1= 2=10.0.0.0/16");
     }
 
     #[test]
-    fn a_master_is_also_tried_at_the_addresses_of_the_api() {
-        let mut node = Node::new();
-        node.wanted.by_name.remove("n2");
-        node.wanted.api_addresses = [[192, 0, 2, 1], [203, 0, 113, 1]].map(IpAddr::from).into();
-        let turns = [0, 6, 7, 14].map(|second| node.sync(second));
-        assert_eq!(turns, ["1@192.0.2.1 1=10.0.0.0/16", "", "1@203.0.113.1", "1@192.0.2.1"]);
+    fn a_peer_that_has_lost_the_usual_relay_is_carried_by_another() {
+        let mut own = Own::connected(3);
+        own.silent = vec![3];
+        own.run(3500);
+        own.member("n3").lost_relays = Some(LostRelays::parse("1"));
+        assert_eq!(own.run(500), "2=10.0.2.0/24,10.0.3.0/24");
     }
 
     #[test]
-    fn the_next_ready_master_takes_over() {
-        let mut node = Node::connected();
-        node.wanted.masters.insert("n2".to_owned(), true);
-        assert_eq!(node.sync(2), "");
-        node.wanted.masters.insert("n1".to_owned(), false);
-        assert_eq!(node.sync(3), "1=10.0.1.0/24 2=10.0.0.0/16");
+    fn a_neighbour_stays_connected_while_all_masters_are_lost() {
+        let mut own = Own::connected(3);
+        own.silent = vec![1, 2];
+        let updates = own.run(60_000);
+        assert!(updates.starts_with("-1 1@192.0.2.1 1=10.0.1.0/24 -2"), "{updates}");
+        assert!(!updates.contains('3'), "{updates}");
     }
 
     #[test]
-    fn the_relay_allows_each_peer_only_its_own_range() {
-        let mut node = Node::new();
-        node.wanted.masters.insert("n0".to_owned(), true);
-        assert_eq!(node.sync(0), "1@192.0.2.1 1=10.0.1.0/24 2@192.0.2.2 2=10.0.2.0/24");
+    fn a_peer_of_the_former_release_is_relayed_only_when_its_handshake_expires() {
+        let mut own = Own::connected(3);
+        own.member("n3").lost_relays = None;
+        own.member("n3").external = "203.0.113.3".parse().ok();
+        own.silent = vec![3];
+        assert_eq!(own.run(200_000), "");
+
+        for master in [1, 2] {
+            let state = own.device.peers.get_mut(&PublicKey([master; 32])).expect("a peer");
+            state.last_handshake += Duration::from_secs(200);
+        }
+        assert_eq!(own.run(14_500), "");
+        assert_eq!(own.run(10_000), "3= 3@203.0.113.3");
     }
 
     #[test]
-    fn a_copied_key_displaces_nobody_and_a_removed_node_loses_its_peer() {
-        let mut node = Node::connected();
-        let pod_cidr = "10.0.3.0/24".parse().expect("a range");
-        let copy = Peer { pod_cidr, ..node.wanted.by_name["n2"] };
-        node.wanted.by_name.insert("copy".to_owned(), copy);
-        assert_eq!(node.sync(2), "2=10.0.2.0/24,10.0.3.0/24");
+    fn neither_a_restart_nor_a_stall_nor_a_jump_of_the_clock_touches_a_working_peer() {
+        let mut own = Own::connected(3);
+        own.planner = planner();
+        assert_eq!(own.run(5000), "");
+        own.epoch += Duration::from_secs(3600);
+        assert_eq!(own.run(5000), "");
 
-        node.wanted.by_name.retain(|name, _| name == "n1");
-        assert_eq!(node.sync(3), "-2");
+        own.silent = vec![1, 2, 3];
+        own.run(1500);
+        own.now_ms += 60_000;
+        own.silent.clear();
+        assert_eq!(own.run(5000), "");
+    }
+
+    #[test]
+    fn probes_are_bounded_and_find_any_of_many_peers() {
+        let mut own = Own::connected(250);
+        own.silent = vec![99];
+        assert!(own.run(6000).starts_with("-99 "));
+        assert_eq!(own.probes_max, PROBES_MAX);
+    }
+
+    #[test]
+    fn a_removed_node_loses_its_peer() {
+        let mut own = Own::connected(3);
+        own.wanted.by_name.remove("n3");
+        assert_eq!(own.run(500), "-3");
     }
 }

@@ -1,7 +1,7 @@
 //! Says why peers are out of reach by WireGuard. Pure.
 
 use super::Status;
-use super::plan::relay;
+use super::relays::first_ready;
 use crate::mesh::probe::names;
 use crate::mesh::suspects::Fault;
 use crate::mesh::{Peer, Report, Wanted};
@@ -24,7 +24,7 @@ pub(in crate::mesh) fn report(
     };
     let lacks_handshake =
         |peer: &Peer| peer.public_key.is_some_and(|key| !status.connected.contains(&key));
-    let remedy = match relay(wanted) {
+    let remedy = match first_ready(wanted) {
         Some(relay) => format!("allow UDP port {port} from every node to {relay}, which relays"),
         None => {
             format!("allow UDP port {port} between the nodes, since no master's node can relay")
@@ -32,7 +32,10 @@ pub(in crate::mesh) fn report(
     };
 
     let (reason, message) = if let Some(names) = named(&lacks_handshake) {
-        ("NoHandshake", format!("no WireGuard handshake with {names}; {remedy}"))
+        (
+            "NoHandshake",
+            format!("no WireGuard handshake with {names}; if it runs and is online, {remedy}"),
+        )
     } else if let Some(names) = named(&|peer| peer.public_key.is_none()) {
         let cause = "no public key is announced; see the conditions and the log there";
         ("NoHandshake", format!("no WireGuard handshake with {names}: {cause}"))
@@ -47,7 +50,7 @@ pub(in crate::mesh) fn report(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::wireguard::PublicKey;
+    use crate::mesh::wireguard::{Member, PublicKey};
 
     #[test]
     fn a_peer_without_a_handshake_is_named_with_the_port() {
@@ -55,14 +58,15 @@ mod tests {
         let range = "10.0.1.0/24".parse().expect("a range");
         let mut peer = Peer::new(range, "192.0.2.1".parse().expect("an address"));
         peer.public_key = Some(key);
-        let wanted = Wanted { masters: [("m".to_owned(), true)].into(), ..Wanted::default() };
+        let master = Member { can_relay: true, ..Member::default() };
+        let wanted = Wanted { members: [("m".to_owned(), master)].into(), ..Wanted::default() };
         let of = |status: &Status, fault| report(status, &wanted, &[("m", peer, fault)], 51820);
 
         let mut status = Status::default();
         assert_eq!(
             of(&status, Fault::Blocked).expect("a report").message,
-            "no WireGuard handshake with m (192.0.2.1); allow UDP port 51820 from every node to m, \
-             which relays"
+            "no WireGuard handshake with m (192.0.2.1); if it runs and is online, allow UDP port \
+             51820 from every node to m, which relays"
         );
 
         status.connected.insert(key);

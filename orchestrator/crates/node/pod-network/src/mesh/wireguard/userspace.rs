@@ -81,12 +81,16 @@ fn parse(reply: &str) -> Option<Device> {
     for line in reply.lines() {
         let (name, value) = line.split_once('=')?;
         match name {
-            "private_key" => device.public_key = FromHex::from_hex(value).ok().map(PublicKey::of),
+            "private_key" => {
+                device.private_key = FromHex::from_hex(value).ok();
+                device.public_key = device.private_key.map(PublicKey::of);
+            }
             "listen_port" => device.port = value.parse().ok()?,
             "public_key" => {
                 let key = PublicKey(FromHex::from_hex(value).ok()?);
                 peer = Some(device.peers.entry(key).or_default());
             }
+            "endpoint" => peer.as_mut()?.endpoint = value.parse().ok(),
             "last_handshake_time_sec" => {
                 peer.as_mut()?.last_handshake = Duration::from_secs(value.parse().ok()?);
             }
@@ -111,13 +115,14 @@ mod tests {
     fn a_device_is_read_with_its_peers() {
         let [own, first, second] = [1, 2, 3].map(|byte| hex::encode([byte; 32]));
         let (mut control, _server) = replying(&format!(
-            "private_key={own}\nlisten_port=51820\npublic_key={first}\nrx_bytes=1\n\
+            "private_key={own}\nlisten_port=51820\npublic_key={first}\nendpoint=[fd00::7]:258\n\
              last_handshake_time_sec=7\nallowed_ip=10.244.1.0/24\nallowed_ip=fd00:0:0:1::/64\n\
              public_key={second}\nlast_handshake_time_sec=0\nerrno=0\n\n"
         ));
 
         let device = control.read().expect("a device");
         assert_eq!((device.public_key, device.port), (Some(PublicKey::of([1; 32])), 51820));
+        assert_eq!(device.peers[&PublicKey([2; 32])].endpoint, "[fd00::7]:258".parse().ok());
         let peers = device.peers.values();
         let peers = peers.map(|peer| (peer.last_handshake.as_secs(), peer.allowed_ips.len()));
         assert_eq!(Vec::from_iter(peers), [(7, 2), (0, 0)]);
