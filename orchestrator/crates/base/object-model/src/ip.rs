@@ -104,6 +104,18 @@ impl HasFamily for IpRange {
     }
 }
 
+/// Whether the address means the same machine at every site.
+pub fn is_public(address: IpAddr) -> bool {
+    let is_of_site = match address {
+        // Providers number their own NATs from 100.64.0.0/10 (RFC 6598).
+        IpAddr::V4(ip) => {
+            ip.is_private() || ip.is_link_local() || matches!(ip.octets(), [100, 64..128, ..])
+        }
+        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local(),
+    };
+    !(is_of_site || address.is_loopback() || address.is_unspecified() || address.is_multicast())
+}
+
 /// The address as an unsigned number.
 pub fn to_number(address: IpAddr) -> u128 {
     match address {

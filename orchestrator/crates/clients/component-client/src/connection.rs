@@ -1,6 +1,7 @@
 //! One HTTP/2 connection, to the first of several servers that is ready.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ const PING_AFTER: Duration = Duration::from_secs(2);
 /// The same for the clients of a [`Group`]. It is the period of client-go.
 const GROUP_PING_AFTER: Duration = Duration::from_secs(30);
 const GROUP_DIALS_MAX: usize = 32;
+/// In the answer to a node's health check: the address from which the request has come.
+pub const SOURCE_HEADER: &str = "orchestrator-source-address";
 pub(super) const READY: &str = "/readyz";
 /// A master with a full disk still takes heartbeats and statuses.
 const USABLE: &str = "/readyz?exclude=disk";
@@ -52,6 +55,8 @@ impl Default for Group {
 pub(super) struct Connection {
     pub(super) server: String,
     pub(super) was_ready: bool,
+    /// The address from which the server sees it, if that is not its own.
+    pub(super) nat_address: Option<IpAddr>,
     sender: http2::SendRequest<Full<Bytes>>,
     closed: CancellationToken,
 }
@@ -68,9 +73,13 @@ impl Connection {
 
     /// Asks a health endpoint.
     pub(super) async fn passes(&self, check: &'static str) -> Result<bool, String> {
+        Ok(!self.ask(check).await?.status().is_server_error())
+    }
+
+    async fn ask(&self, check: &'static str) -> Result<Response<Incoming>, String> {
         let mut probe = Request::new(Bytes::new());
         *probe.uri_mut() = Uri::from_static(check);
-        Ok(!self.send(probe).await?.status().is_server_error())
+        self.send(probe).await
     }
 
     pub(super) async fn send(&self, request: Request<Bytes>) -> Result<Response<Incoming>, String> {
@@ -80,6 +89,10 @@ impl Connection {
         *request.uri_mut() = uri.build().map_err(|error| error.to_string())?;
         self.sender.clone().send_request(request).await.map_err(|error| with_cause(&error))
     }
+}
+
+fn source_in(answer: &Response<Incoming>) -> Option<IpAddr> {
+    answer.headers().get(SOURCE_HEADER)?.to_str().ok()?.parse().ok()
 }
 
 /// hyper's own messages, such as "http2 error", say little.
@@ -159,6 +172,7 @@ impl Dialer {
 
     async fn connect(&self, server: &str) -> Result<Connection, String> {
         let stream = self.dial(server, b"h2").await.map_err(|error| error.to_string())?;
+        let local = stream.get_ref().0.local_addr().map_err(|error| error.to_string())?.ip();
         let closed = CancellationToken::new();
         let executor = Executor { tasks: self.tasks.clone(), closed: closed.clone() };
         let mut builder = http2::Builder::new(executor);
@@ -168,9 +182,13 @@ impl Dialer {
             builder.handshake(TokioIo::new(stream)).await.map_err(|error| with_cause(&error))?;
         // Its failure reaches every request and response body.
         self.tasks.spawn_transient(Box::pin(async { _ = driver.await }));
+
+        let server = server.to_owned();
         let mut connection =
-            Connection { server: server.to_owned(), was_ready: false, sender, closed };
-        connection.was_ready = connection.passes(READY).await?;
+            Connection { server, was_ready: false, nat_address: None, sender, closed };
+        let answer = connection.ask(READY).await?;
+        connection.was_ready = !answer.status().is_server_error();
+        connection.nat_address = source_in(&answer).filter(|source| *source != local);
         if connection.was_ready || connection.passes(USABLE).await? {
             Ok(connection)
         } else {

@@ -22,6 +22,7 @@ mod lines;
 
 pub mod tunnel;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -35,7 +36,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::client::TlsStream;
 
-pub use self::connection::Group;
+pub use self::connection::{Group, SOURCE_HEADER};
 pub use self::contact::Contact;
 pub use self::direct::{ConnectError, ConnectErrorKind, Direct};
 pub use self::lines::{Lines, LinesError};
@@ -72,6 +73,7 @@ struct Shared {
     /// Locked during a recheck and the pause after it.
     rechecking: Arc<Mutex<()>>,
     shut_out: AtomicBool,
+    nat_address: watch::Sender<Option<IpAddr>>,
 }
 
 impl Shared {
@@ -85,6 +87,7 @@ impl Shared {
             attempting: Arc::default(),
             rechecking: Arc::default(),
             shut_out: AtomicBool::new(false),
+            nat_address: watch::Sender::new(None),
         })
     }
 }
@@ -136,6 +139,13 @@ impl Client {
     /// The servers, as they change.
     pub fn servers(&self) -> watch::Receiver<Vec<String>> {
         self.shared.servers.subscribe()
+    }
+
+    /// The address that a NAT gives the connection in use, if its server tells that. A new address
+    /// breaks the connection, so this follows within seconds.
+    #[doc(hidden)]
+    pub fn nat_address(&self) -> watch::Receiver<Option<IpAddr>> {
+        self.shared.nat_address.subscribe()
     }
 
     /// Whether, since the last call, a request was answered with 401 or no server was reached.
@@ -199,6 +209,9 @@ impl Client {
         connection: Arc<Connection>,
         request: Request<Bytes>,
     ) -> Result<Response<Incoming>, Status> {
+        let now = connection.nat_address;
+        self.shared.nat_address.send_if_modified(|known| std::mem::replace(known, now) != now);
+
         let sending = self.send_and_recheck(&connection, request);
         let (response, why) = match timeout(RESPONSE_TIMEOUT, sending).await {
             Ok(Ok(response)) if response.status() != StatusCode::SERVICE_UNAVAILABLE => {

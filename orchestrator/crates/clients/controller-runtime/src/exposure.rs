@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use super::Cache;
 use super::view::discovery::EndpointSlice;
 use super::view::{Index, Node, SERVICE_NAME_LABEL, Service, pod_cidrs};
+use api::ip::is_public;
 pub use api::kinds::node::{BUILT_IN_PROVIDER as PROVIDER, PROVIDED_NODE_IP, PUBLIC_IP};
 use api::{HasFamily as _, Ips, Key, Object};
 
@@ -70,6 +71,17 @@ pub fn external_addresses_of(node: &Node) -> Option<Ips> {
 /// The external addresses at which a node accepts connections. That of a home's NAT is none of them.
 pub fn public_addresses_of(node: &Node) -> Option<Ips> {
     chosen_by(node, PUBLIC_IP)
+}
+
+/// The addresses that lead to a node from the internet: its public ones, or else its own, unless
+/// those are private or it is behind a home's router, which lets nothing in.
+pub fn internet_addresses_of(node: &Node) -> Option<Ips> {
+    let public = public_addresses_of(node);
+    if public.is_none() && external_addresses_of(node).is_some() {
+        return None;
+    }
+    let own = addresses_of(node).into_iter().flat_map(Ips::iter).filter(|ip| is_public(*ip));
+    Ips::first_of_each(public.into_iter().flat_map(Ips::iter).chain(own))
 }
 
 /// The API server checks what a node lists, so an annotation can only choose among those addresses.
