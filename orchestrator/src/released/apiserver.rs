@@ -93,6 +93,7 @@ pub async fn run_with(
         backups: None,
         compatibility: ::apiserver::Compatibility::default(),
         bootstrapped: Default::default(),
+        dialed: Default::default(),
     };
     ::apiserver::run(config, stop).await
 }

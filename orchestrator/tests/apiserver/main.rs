@@ -239,6 +239,7 @@ fn config(pki: &Pki, listener: TcpListener, node: &store::Node) -> apiserver::Co
         backups: None,
         compatibility: apiserver::Compatibility::default(),
         bootstrapped: Default::default(),
+        dialed: Default::default(),
     }
 }
 

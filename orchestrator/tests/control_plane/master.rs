@@ -165,6 +165,7 @@ impl Masters {
             backups: None,
             compatibility: apiserver::Compatibility::default(),
             bootstrapped: Default::default(),
+            dialed: Default::default(),
         }
     }
 }

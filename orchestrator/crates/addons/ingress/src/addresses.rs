@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use api::Key;
+use api::ip::is_public;
+use api::{HasFamily as _, Key};
 use controller_runtime::Cache;
 use controller_runtime::exposure::{self, ADDRESSES_MAX, IngressServer, ReservedPorts};
 use controller_runtime::key_index::KeyIndex;
@@ -66,16 +67,25 @@ impl Addresses {
         let nodes = BTreeSet::from_iter(nodes).into_iter().filter_map(|key| self.nodes.get(&key));
         let nodes = Vec::from_iter(nodes);
 
-        let mut first = Vec::from_iter(servers.iter().map(|server| server.address));
-        first.extend(nodes.iter().filter_map(|node| exposure::address_of(node)));
+        let node_of = |server: &IngressServer| self.nodes.get(&Key::cluster(&server.node));
+        let mut first: Vec<_> = servers
+            .iter()
+            .map(|server| Entrance::at(server.address, node_of(server).as_deref()))
+            .collect();
+        first.extend(
+            nodes
+                .iter()
+                .filter_map(|node| Some(Entrance::at(exposure::address_of(node)?, Some(node)))),
+        );
 
         // Nodes forward the second family only to a proxy that has an address in it.
-        let shared = servers.iter().filter(|server| server.is_shared);
-        let masters = shared.filter_map(|server| self.nodes.get(&Key::cluster(&server.node)));
-        let mut second = Vec::from_iter(masters.filter_map(|node| second_address(&node)));
+        let of_second = |node: &Node| Some(Entrance::at(second_address(node)?, Some(node)));
+        let masters = servers.iter().filter(|server| server.is_shared).filter_map(node_of);
+        let mut second: Vec<_> = masters.filter_map(|node| of_second(&node)).collect();
         if !second.is_empty() {
-            second.extend(nodes.iter().filter_map(|node| second_address(node)));
+            second.extend(nodes.iter().filter_map(|node| of_second(node)));
         }
+        let [mut first, mut second] = [first, second].map(Entrance::published);
 
         // In a large cluster each family gets half of the list.
         second.truncate(ADDRESSES_MAX / 2);
@@ -83,6 +93,35 @@ impl Addresses {
 
         let mut seen = BTreeSet::new();
         first.into_iter().chain(second).filter(|address| seen.insert(*address)).collect()
+    }
+}
+
+/// An address at which requests enter the cluster.
+struct Entrance {
+    address: IpAddr,
+    is_on_internet: bool,
+}
+
+impl Entrance {
+    /// The entrance that leads to an address of `node`.
+    fn at(address: IpAddr, node: Option<&Node>) -> Self {
+        let family = address.family();
+        let is_own = |node: &&Node| {
+            exposure::addresses_of(node).and_then(|own| own.get(family)) == Some(address)
+        };
+        let public = match node.filter(is_own) {
+            Some(node) => exposure::internet_addresses_of(node).and_then(|all| all.get(family)),
+            None => is_public(address).then_some(address),
+        };
+        Self { address: public.unwrap_or(address), is_on_internet: public.is_some() }
+    }
+
+    /// Those on the internet, if there are any: the others would get into public DNS records.
+    fn published(mut all: Vec<Self>) -> Vec<IpAddr> {
+        if all.iter().any(|entrance| entrance.is_on_internet) {
+            all.retain(|entrance| entrance.is_on_internet);
+        }
+        all.into_iter().map(|entrance| entrance.address).collect()
     }
 }
 

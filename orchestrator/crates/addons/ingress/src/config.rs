@@ -16,6 +16,8 @@ pub struct Config {
     pub listen: IpAddr,
     /// The addresses at which clients and nodes reach the proxy.
     pub advertise: Ips,
+    /// The machine's addresses as they change. Gateways follow them if `listen` is unspecified.
+    pub node_ip: Option<tokio::sync::watch::Receiver<Ips>>,
     /// The master's addresses on the pod network, if the nodes come there instead of to `advertise`.
     pub pod_network_addresses: Option<Ips>,
     pub http_port: u16,
@@ -66,6 +68,7 @@ impl Default for Config {
         Self {
             listen: IpFamily::V4.loopback(),
             advertise: IpFamily::V4.loopback().into(),
+            node_ip: None,
             pod_network_addresses: None,
             http_port: 80,
             https_port: 443,

@@ -214,7 +214,10 @@ async fn withdraw_ingresses(
     if announcer.has_others() {
         return Ok(false);
     }
-    publish::withdraw(&objects, config.advertise.primary(), &context.api(Publisher::NAME)).await?;
+    let nodes = context.caches.get::<Node>().list();
+    let of_nodes = nodes.iter().flat_map(|node| load_balancers::addresses_of(node));
+    let addresses = of_nodes.chain(config.advertise.iter()).map(|ip| ip.to_string()).collect();
+    publish::withdraw(&objects, &addresses, &context.api(Publisher::NAME)).await?;
     Ok(true)
 }
 

@@ -93,5 +93,6 @@ impl LoadBalancers {
 }
 
 pub(super) fn addresses_of(node: &Node) -> Vec<IpAddr> {
-    exposure::addresses_of(node).into_iter().flat_map(Ips::iter).collect()
+    let all = [exposure::addresses_of(node), exposure::public_addresses_of(node)];
+    all.into_iter().flatten().flat_map(Ips::iter).collect()
 }

@@ -1,7 +1,7 @@
 //! Publishes the controller's IngressClass, and the addresses in the status of its Ingresses. Of
 //! all ingress proxies, one is elected to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -187,15 +187,15 @@ impl Publisher {
     }
 }
 
-/// Removes the class, and the status that names `address`.
+/// Removes the class, and the status that names one of the `addresses`.
 pub(super) async fn withdraw(
     objects: &Classified,
-    address: IpAddr,
+    addresses: &BTreeSet<String>,
     api: &Api,
 ) -> Result<(), Error> {
     for ingress in objects.ingresses.keys().iter().filter_map(|key| objects.ours(key)) {
         let mut points = ingress.status.load_balancer["ingress"].as_array().into_iter().flatten();
-        if points.any(|point| point["ip"] == address.to_string()) {
+        if points.any(|point| point["ip"].as_str().is_some_and(|ip| addresses.contains(ip))) {
             write_status(&ingress, &[], api).await?;
         }
     }

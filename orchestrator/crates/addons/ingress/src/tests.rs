@@ -339,7 +339,7 @@ async fn an_ingress_without_memory_for_its_expressions_is_closed_until_there_is_
 fn a_new_node_visits_as_much_among_ten_times_the_nodes_and_load_balancers() {
     let costs = [150, 1500].map(|size| {
         let (services, nodes, slices) = (Cache::default(), Cache::default(), Cache::default());
-        let advertise = [192, 0, 2, 1].into();
+        let advertise = [10, 0, 0, 1].into();
         let mut server = IngressServer::new("", advertise, true);
         server.ports.insert("http".to_owned(), 80);
         let mut slice = Object::new(&api::kinds::ENDPOINT_SLICE, &IngressServer::key("proxy"));

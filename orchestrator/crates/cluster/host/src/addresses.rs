@@ -257,7 +257,8 @@ fn check_held(node_ip: IpAddr) -> anyhow::Result<()> {
     let none = format!("no {} address yet", node_ip.family().name());
     anyhow::ensure!(
         held.contains(&node_ip),
-        "--node-ip {node_ip} is not an address of this machine, which has {}",
+        "--node-ip {node_ip} is not an address of this machine, which has {}; give an address \
+         that a NAT leads to it as --node-external-ip",
         if list.is_empty() { &none } else { &list }
     );
     Ok(())

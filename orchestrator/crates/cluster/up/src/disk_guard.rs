@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::json;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
@@ -19,7 +20,7 @@ use crate::components::stages::Stages;
 use api::kinds::{EVENT, LEASE};
 use api::lifecycle::Subresource;
 use api::user::Actor;
-use api::{Key, Object, Status};
+use api::{Ips, Key, Object, Status};
 use base::backoff::Backoff;
 use controller_runtime::node_lease::HEARTBEAT;
 use controller_runtime::{Backend, local_path};
@@ -42,17 +43,21 @@ pub(crate) struct DiskGuard {
     disk: Disk,
     volumes_dir: PathBuf,
     lease: Key,
-    address: IpAddr,
+    node_ip: watch::Receiver<Ips>,
 }
 
 impl DiskGuard {
-    pub(crate) fn new(config: &Config, address: IpAddr) -> Self {
+    pub(crate) fn new(config: &Config, node_ip: watch::Receiver<Ips>) -> Self {
         Self {
             disk: Disk::of(&config.data_dir),
             volumes_dir: config.data_dir.join(local_path::ROOT),
             lease: Key::namespaced(api::NODE_LEASE_NAMESPACE, &config.node_name),
-            address,
+            node_ip,
         }
+    }
+
+    fn address(&self) -> IpAddr {
+        self.node_ip.borrow().primary()
     }
 
     /// Waits until the Lease can be read, and fails if it is that of a newer disk.
@@ -98,7 +103,8 @@ impl DiskGuard {
         let message = format!(
             "The machine at {} was refused: its disk is an older copy of the one that last served \
              this node's volumes, at {}",
-            self.address, newer.address
+            self.address(),
+            newer.address
         );
 
         let now = api::time::seconds(jiff::Timestamp::now());
@@ -119,7 +125,7 @@ impl DiskGuard {
     pub(crate) fn start(self, stages: &Stages, backend: &Backend, is_holder: IsHolder) {
         // Before the first volume, so that a copy without it is of the same lineage.
         if !self.has_volumes()
-            && let Err(error) = self.disk.initialize(&Uuid::new_v4().to_string(), self.address)
+            && let Err(error) = self.disk.initialize(&Uuid::new_v4().to_string(), self.address())
         {
             logging::warn!(%error, "cannot write the disk's generation");
         }
@@ -195,7 +201,8 @@ impl DiskGuard {
     }
 
     async fn advance_on_disk(&self, published: Option<Generation>) -> Result<Step, Status> {
-        let Self { disk, address, .. } = self.clone();
+        let disk = self.disk.clone();
+        let address = self.address();
         let write = move || disk.advance(published.as_ref(), &Uuid::new_v4().to_string(), address);
         spawn_blocking(write).await.map_err(Status::internal)?.map_err(unusable)
     }

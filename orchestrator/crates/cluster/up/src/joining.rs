@@ -133,7 +133,12 @@ async fn join_as(
 
     let ranges = Ranges::of(&membership.settings);
     let family = ranges.primary_family();
+    let has_wireguard = matches!(membership.settings.transport, Transport::Wireguard { .. });
+    // WireGuard connects a node by an address of either family.
+    let is_any_enough =
+        has_wireguard && token.role == Role::Node && ranges.cluster.secondary().is_some();
     if config.has_node()
+        && !is_any_enough
         && addresses::of_family(family, ranges, None, None).is_ok_and(|own| own.is_none())
     {
         progress.warn(&format!(
@@ -141,7 +146,7 @@ async fn join_as(
              {family}; until it has one, its pods reach no others"
         ));
     }
-    if !matches!(membership.settings.transport, Transport::Wireguard { .. }) {
+    if !has_wireguard {
         MasterAddresses::new(&membership.masters, &membership).await.warn_of_other_link(progress);
     }
     Ok(membership)

@@ -23,6 +23,7 @@ mod master;
 mod agent;
 mod node;
 mod reach;
+mod external_address;
 mod security;
 mod components;
 pub mod standalone;

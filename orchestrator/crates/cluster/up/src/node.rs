@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use api::{Ips, Key};
 use component_client::tunnel;
@@ -15,6 +16,7 @@ use flags::config::{Config, StoreConfig};
 use host::footprint::Footprint;
 use host::ranges::Ranges;
 use host::report::Report;
+use host::watch::moved_from;
 use join::{Addon, Membership, Role, Transport};
 use kubelet::ExternalIps;
 use pod_network::{MeshOptions, Vxlan};
@@ -53,7 +55,7 @@ impl NodeSetup<'_> {
     ) -> anyhow::Result<String> {
         // A joined node may start without a master, and checks its disk when it claims its Lease.
         if self.is_master() {
-            let disk = DiskGuard::new(self.config, self.node_ip().primary());
+            let disk = DiskGuard::new(self.config, self.node_ip.clone());
             disk.ensure_newest(context.backend()).await?;
             disk.start(stages, context.backend(), Box::new(|_| true));
         }
@@ -95,7 +97,10 @@ impl NodeSetup<'_> {
             pods: self.membership.pod_cidrs(),
         };
         let client = client.clone();
-        stage.supervise("tunnel", move |stop| tunnel::run(client.clone(), targets.clone(), stop));
+        let node_ip = self.node_ip.clone();
+        stage.supervise("tunnel", move |stop| {
+            keep_tunnels(client.clone(), targets.clone(), node_ip.clone(), stop)
+        });
     }
 
     pub(crate) fn dns_server(&self) -> DnsServer<'_> {
@@ -226,6 +231,23 @@ impl NodeSetup<'_> {
 
     fn ranges(&self) -> Ranges {
         Ranges::of(&self.membership.settings)
+    }
+}
+
+/// Opens the tunnels anew when the node moves: they leave from its address, and lead to it.
+async fn keep_tunnels(
+    client: component_client::Client,
+    mut targets: tunnel::Targets,
+    mut node_ip: watch::Receiver<Ips>,
+    stop: CancellationToken,
+) -> Result<(), !> {
+    loop {
+        let own = node_ip.borrow().primary();
+        targets.kubelet.set_ip(own);
+        tokio::select! {
+            stopped = tunnel::run(client.clone(), targets.clone(), stop.clone()) => return stopped,
+            () = moved_from(own, &mut node_ip) => {}
+        }
     }
 }
 

@@ -9,12 +9,16 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
+use api::IpFamily;
+use api::ip::{is_public, join_host_port};
 use host::addresses::source_towards;
 use host::discovery;
 use host::progress::Progress;
 use join::Membership;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most addresses that a node at another site tries.
+const PUBLIC_MAX: usize = 32;
 
 /// The `servers` that prove to be masters of the data directory's cluster, in their order.
 pub(crate) async fn answering(data_dir: &Path, servers: &[SocketAddr]) -> Vec<SocketAddr> {
@@ -22,6 +26,20 @@ pub(crate) async fn answering(data_dir: &Path, servers: &[SocketAddr]) -> Vec<So
         timeout(PROBE_TIMEOUT, join::locate(data_dir, &server.to_string())).await.ok()?.ok()
     });
     join_all(probes).await.into_iter().flatten().collect()
+}
+
+/// The public addresses that may lead to masters: that at which the machine has joined, and those of
+/// the API's names at `port`.
+pub(crate) async fn public_addresses(membership: &Membership, port: u16) -> Vec<SocketAddr> {
+    let names = membership.settings.tls_sans.iter().filter(|name| !name.contains('*'));
+    let named = names.map(|name| join_host_port(name, port));
+    let servers = membership.joined_at.clone().into_iter().chain(named).take(PUBLIC_MAX);
+    let lookups = servers
+        .flat_map(|server| IpFamily::ALL.map(|family| discovery::resolve(server.clone(), family)));
+
+    let found = join_all(lookups).await.into_iter().flatten();
+    let public: BTreeSet<_> = found.filter(|server| is_public(server.ip())).collect();
+    public.into_iter().take(PUBLIC_MAX).collect()
 }
 
 /// The ways from a machine to its masters.

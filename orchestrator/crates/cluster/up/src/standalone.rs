@@ -147,7 +147,7 @@ pub fn kubelet(args: &flags::Kubelet) -> anyhow::Result<()> {
             flags,
             name: &name,
             node_ip: tokio::sync::watch::channel(node_addresses(ranges, flags.node_ip)?).1,
-            external_ip: tokio::sync::watch::channel(components::node::given_external_ips(flags)).1,
+            external_ip: tokio::sync::watch::channel(crate::external_address::given(flags)).1,
             is_master: false,
             is_hardened,
             ranges,

@@ -124,6 +124,12 @@ pub(super) fn is_pretty(query: &Query, agent: Option<&HeaderValue>) -> bool {
     ["curl", "Wget", "Mozilla/5.0"].iter().any(|name| agent.starts_with(name))
 }
 
+/// The header by which a node behind a NAT learns its external address.
+fn source_of_node(peer: &Peer) -> Option<(http::HeaderName, HeaderValue)> {
+    let source = peer.node().and(peer.address)?.to_canonical().to_string();
+    Some((http::HeaderName::from_static(component_client::SOURCE_HEADER), source.parse().ok()?))
+}
+
 /// The encoding that a request asks for, or else JSON: an error is never refused as unacceptable.
 fn error_encoding(uri: &Uri, [accept, agent]: &[Option<HeaderValue>; 2]) -> Encoding {
     let accept = accept.as_ref().and_then(|accept| accept.to_str().ok());
@@ -301,7 +307,9 @@ impl Server {
         *ticket = Ticket::without_seat(class);
 
         if *route == Route::Health {
-            respond::dated(health::probe(self, path, query).await)
+            let mut response = respond::dated(health::probe(self, path, query).await);
+            response.headers_mut().extend(source_of_node(peer));
+            response
         } else {
             version()
         }

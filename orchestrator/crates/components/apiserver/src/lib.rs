@@ -96,6 +96,7 @@ pub use self::credentials::Credentials;
 pub use self::history::{BackedUpObjects, Backups};
 pub use self::oidc::{Oidc, OidcConfig};
 pub use self::tls::{BadTls, Pem};
+pub use self::tunnels::DialedAddresses;
 
 /// The version of Kubernetes whose API is served.
 pub const VERSION: &str = metrics::GIT_VERSION;
@@ -157,6 +158,8 @@ pub struct Config {
     pub compatibility: Compatibility,
     /// Becomes true once the built-in objects are written.
     pub bootstrapped: tokio::sync::watch::Sender<bool>,
+    /// Is told at which addresses the nodes reach this server.
+    pub dialed: DialedAddresses,
 }
 
 /// Behaviour of kube-apiserver that test suites and add-ons rely on. By default a server has none of it.
@@ -253,7 +256,7 @@ async fn serve(
         quorum: quorum::Quorum::default(),
         limits: limits::Limits::new(!config.is_flow_control_disabled),
         log_searches: log_search::Limits::default(),
-        tunnels: tunnels::Tunnels::new(&config.registry, machines.clone()),
+        tunnels: tunnels::Tunnels::new(&config.registry, machines.clone(), config.dialed),
         aggregator: aggregator::Aggregator::default(),
         documents: documents::DocumentCache::new(config.advertise, config.compatibility),
         zpages,

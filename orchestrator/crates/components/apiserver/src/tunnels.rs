@@ -6,16 +6,17 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, select_ok};
+use http::header::HOST;
 use http::request::Parts;
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use api::Status;
@@ -41,10 +42,16 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 /// servers.
 const CLIENT_STREAMS_MAX: usize = TUNNEL_STREAMS_MAX as usize - 64;
 
+/// How many of the open tunnels lead to each address, as their nodes have dialed it. Receivers are
+/// woken only when an address comes or goes.
+pub type DialedAddresses = watch::Sender<BTreeMap<IpAddr, usize>>;
+
 /// A tunnel, and the pool of its streams.
 struct Open {
     tunnel: Tunnel,
     streams: Arc<Pool>,
+    /// `None` if the node has dialed a name.
+    dialed: Option<IpAddr>,
 }
 
 /// The open tunnels.
@@ -53,6 +60,7 @@ pub(crate) struct Tunnels {
     /// if one is dead and has not yet missed a ping.
     open: Mutex<BTreeMap<String, Vec<Arc<Open>>>>,
     opened: Notify,
+    dialed: DialedAddresses,
     machines: Arc<Machines>,
 }
 
@@ -82,11 +90,13 @@ pub(super) fn handle(
     let mut response = Response::new(respond::full(""));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     response.headers_mut().extend(upgrade.headers());
+    let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()?.parse().ok());
+    let dialed = host.map(|host: SocketAddr| host.ip());
     let tunnels = Arc::clone(&server.tunnels);
     let stop = server.stop.clone();
     upgrade.then(move |connection| async move {
         let Ok((tunnel, running)) = Tunnel::accept(connection).await else { return };
-        let _registration = tunnels.register(&node, tunnel);
+        let _registration = tunnels.register(&node, tunnel, dialed);
         if let Some(Err(error)) = stop.run_until_cancelled(running).await {
             logging::info!(node, %error, "a tunnel has failed");
         }
@@ -96,17 +106,35 @@ pub(super) fn handle(
 
 impl Tunnels {
     /// No tunnels yet. Everything that dials through `registry` uses them, the controllers too.
-    pub(super) fn new(registry: &Registry, machines: Arc<Machines>) -> Arc<Self> {
-        let tunnels = Arc::new(Self { open: Mutex::default(), opened: Notify::new(), machines });
+    pub(super) fn new(
+        registry: &Registry,
+        machines: Arc<Machines>,
+        dialed: DialedAddresses,
+    ) -> Arc<Self> {
+        let tunnels =
+            Arc::new(Self { open: Mutex::default(), opened: Notify::new(), dialed, machines });
         registry.dialer().use_tunnels(&(Arc::clone(&tunnels) as Arc<dyn dial::Tunnels>));
         tunnels
     }
 
-    fn register<'a>(&'a self, node: &'a str, tunnel: Tunnel) -> Registration<'a> {
+    fn register<'a>(
+        &'a self,
+        node: &'a str,
+        tunnel: Tunnel,
+        dialed: Option<IpAddr>,
+    ) -> Registration<'a> {
         let what = format!("connections that an API server has through node {node:?}");
-        let tunnel = Arc::new(Open { tunnel, streams: Pool::new(CLIENT_STREAMS_MAX, what) });
+        let tunnel =
+            Arc::new(Open { tunnel, streams: Pool::new(CLIENT_STREAMS_MAX, what), dialed });
         self.open.lock().entry(node.to_owned()).or_default().push(Arc::clone(&tunnel));
         self.opened.notify_waiters();
+        if let Some(address) = dialed {
+            self.dialed.send_if_modified(|counts| {
+                let count = counts.entry(address).or_default();
+                *count += 1;
+                *count == 1
+            });
+        }
         Registration { tunnels: self, node, tunnel }
     }
 
@@ -168,6 +196,14 @@ struct Registration<'a> {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
+        if let Some(address) = self.tunnel.dialed {
+            self.tunnels.dialed.send_if_modified(|counts| {
+                let count = counts.get_mut(&address).expect("the tunnel was counted");
+                *count -= 1;
+                *count == 0 && counts.remove(&address).is_some()
+            });
+        }
+
         let mut all = self.tunnels.open.lock();
         let Some(open) = all.get_mut(self.node) else { return };
         open.retain(|other| !Arc::ptr_eq(other, &self.tunnel));

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api::IpFamily;
+use api::{HasFamily as _, IpFamily, Ips};
 use controller_runtime::exposure::{self, ADDRESSES_MAX, PROVIDER, ReservedPorts};
 use controller_runtime::view::{Node, Service, ServicePort, ip_families};
 use controller_runtime::visits;
@@ -29,6 +29,8 @@ enum Group {
     Address(IpAddr),
     /// Ready, with an address of this family.
     Ready(IpFamily),
+    /// Ready, with an address of this family on the internet.
+    Public(IpFamily),
     /// Ready, and has reserved this port.
     Holds(String),
     /// Ready, and cannot have this port.
@@ -38,9 +40,12 @@ enum Group {
 impl ExposedNode {
     fn groups(&self) -> BTreeSet<Group> {
         let Some(addresses) = exposure::addresses_of(&self.node) else { return BTreeSet::new() };
-        let mut groups = BTreeSet::from_iter(addresses.iter().map(Group::Address));
+        let public = exposure::internet_addresses_of(&self.node).into_iter().flat_map(Ips::iter);
+        let mut groups: BTreeSet<_> =
+            addresses.iter().chain(public.clone()).map(Group::Address).collect();
         if exposure::is_ready(&self.node) {
             groups.extend(addresses.families().iter().map(Group::Ready));
+            groups.extend(public.map(|address| Group::Public(address.family())));
             groups.extend(self.ports.load_balancers.iter().cloned().map(Group::Holds));
             groups.extend(self.ports.refused.keys().cloned().map(Group::Refuses));
         }
@@ -70,12 +75,12 @@ impl ExposedNodes {
         }
         self.by_name.extend(new.map(|new| (name, new)));
         let mut changed = &before ^ &after;
-        if changed.iter().any(|group| matches!(group, Group::Address(_))) {
+        if changed.iter().any(|group| matches!(group, Group::Address(_) | Group::Public(_))) {
             changed.extend(after);
         }
         let port = |group| match group {
             Group::Holds(port) | Group::Refuses(port) => Some(port),
-            Group::Address(_) | Group::Ready(_) => None,
+            Group::Address(_) | Group::Ready(_) | Group::Public(_) => None,
         };
         changed.into_iter().filter_map(port).collect()
     }
@@ -100,9 +105,10 @@ impl ExposedNodes {
         if requested.is_empty() {
             let ports = service.spec.ports.iter().map(port_name);
             let families = ip_families(service).iter();
-            let holders = Vec::from_iter(
-                families.clone().flat_map(|family| self.holders(family, ports.clone())),
-            );
+            let groups =
+                families.clone().flat_map(|family| [Group::Public(family), Group::Ready(family)]);
+            let holders: Vec<_> =
+                groups.flat_map(|group| self.holders(group, ports.clone())).collect();
             if holders.is_empty() {
                 let ready = families.flat_map(|family| self.members(&Group::Ready(family)));
                 names.extend(ready.take(ADDRESSES_MAX));
@@ -114,9 +120,9 @@ impl ExposedNodes {
         names.into_iter().map(|name| Arc::clone(&self.by_name[name].node)).collect()
     }
 
-    /// The first nodes with an address of the family that hold all these ports.
-    fn holders(&self, family: IpFamily, ports: impl Iterator<Item = String>) -> Vec<&Arc<str>> {
-        let groups = ports.map(Group::Holds).chain([Group::Ready(family)]);
+    /// The first nodes of the group that hold all these ports.
+    fn holders(&self, group: Group, ports: impl Iterator<Item = String>) -> Vec<&Arc<str>> {
+        let groups = ports.map(Group::Holds).chain([group]);
         let groups = Vec::from_iter(groups.map(|group| self.members(&group)));
         let smallest = groups.iter().copied().min_by_key(|names| names.len());
         let names = smallest.into_iter().flatten().inspect(|_| visits::add(1));

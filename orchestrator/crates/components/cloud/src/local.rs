@@ -4,7 +4,7 @@
 //! The provider gives each port to one Service in the whole cluster. Each node reserves the port
 //! for itself and reports whether it could, so a program that listens there keeps it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use super::exposed_nodes::{ExposedNodes, is_ours, port_name};
 use super::node::INSTANCE_TYPE;
 use super::{Call, Instance, Provider};
-use api::{Cidr, IpRange, Key};
+use api::ip::is_public;
+use api::{Cidr, HasFamily as _, IpRange, Key};
 use controller_runtime::exposure::{self, ADDRESSES_MAX, PROVIDER};
 use controller_runtime::view::{Node, Service, ip_families};
 use pod_network::Route;
@@ -33,6 +34,8 @@ struct LoadBalancer {
     ports: Vec<String>,
     /// The node that filled its list of addresses. Nodes with later names change nothing.
     last_node: Option<String>,
+    /// The list has private addresses, which a public one displaces whatever its node's name.
+    has_private: bool,
 }
 
 impl State {
@@ -60,7 +63,8 @@ impl State {
             let last_node = last.map(|(node, _)| (*node).to_owned());
             let ports = Vec::from_iter(service.spec.ports.iter().map(port_name));
             self.owners.extend(ports.iter().map(|port| (port.clone(), key.clone())));
-            self.balancers.insert(key, LoadBalancer { ports, last_node });
+            let has_private = found.iter().flatten().any(|(_, address)| !is_public(*address));
+            self.balancers.insert(key, LoadBalancer { ports, last_node, has_private });
         }
         Ok(found?.into_iter().map(|(_, address)| address).collect())
     }
@@ -119,7 +123,14 @@ fn addresses<'a>(
     }
 
     let requested = &service.spec.load_balancer_ip;
-    nodes.retain(|(_, address)| requested.is_empty() || requested.parse() == Ok(*address));
+    if requested.is_empty() {
+        prefer_public(&mut nodes, |node| holds_ports(node, service, exposed));
+    } else {
+        nodes.retain_mut(|(node, address)| {
+            let mut both = [Some(*address), on_internet(node, *address)].into_iter().flatten();
+            both.find(|ip| requested.parse() == Ok(*ip)).map(|ip| *address = ip).is_some()
+        });
+    }
     if nodes.is_empty() && !requested.is_empty() {
         return unavailable("loadBalancerIP can only be the address of a node");
     }
@@ -130,11 +141,10 @@ fn addresses<'a>(
     let mut is_waiting = false;
     for (node, address) in nodes.into_iter().filter(|(node, _)| exposure::is_ready(node)) {
         let reserved = exposed.reserved_ports(node);
-        let mut ports = service.spec.ports.iter();
         let refused = |port| Some((port, reserved.refused.get(&port_name(port))?));
-        if ports.clone().all(|port| reserved.load_balancers.contains(&port_name(port))) {
+        if holds_ports(node, service, exposed) {
             addresses.push((node.meta.name.as_str(), address));
-        } else if let Some((port, why)) = ports.find_map(refused) {
+        } else if let Some((port, why)) = service.spec.ports.iter().find_map(refused) {
             refusal = Some(format!("{} port {} of {address}: {why}", port.protocol, port.port));
         } else if published.into_iter().flatten().any(|point| point["ip"] == address.to_string()) {
             // It serves, and is about to answer for a new port.
@@ -154,6 +164,30 @@ fn addresses<'a>(
         }
         _ => Err(ErrorKind::WouldBlock.into()),
     }
+}
+
+fn holds_ports(node: &Node, service: &Service, exposed: &ExposedNodes) -> bool {
+    let reserved = exposed.reserved_ports(node);
+    service.spec.ports.iter().all(|port| reserved.load_balancers.contains(&port_name(port)))
+}
+
+/// The address on the internet that leads to a node's `own`.
+fn on_internet(node: &Node, own: IpAddr) -> Option<IpAddr> {
+    exposure::internet_addresses_of(node)?.get(own.family())
+}
+
+/// Gives each node its address on the internet. In a family in which one of those `serves`, the nodes
+/// without any are left out: their addresses would get into public DNS records.
+fn prefer_public(nodes: &mut Vec<(&Arc<Node>, IpAddr)>, serves: impl Fn(&Node) -> bool) {
+    let is_open = |(node, own): &&(&Arc<Node>, IpAddr)| {
+        exposure::is_ready(node) && on_internet(node, *own).is_some() && serves(node)
+    };
+    let families: BTreeSet<_> = nodes.iter().filter(is_open).map(|(_, own)| own.family()).collect();
+    nodes.retain_mut(|(node, address)| {
+        let public = on_internet(node, *address);
+        *address = public.unwrap_or(*address);
+        public.is_some() || !families.contains(&address.family())
+    });
 }
 
 impl Provider for Local {
@@ -178,8 +212,11 @@ impl Provider for Local {
     fn update_node(&self, name: &str, node: Option<&Arc<Node>>) -> Option<Vec<Key>> {
         let State { owners, balancers, nodes } = &mut *self.state.lock();
         let ports = nodes.update(name, node);
-        let reaches =
-            |key: &&Key| balancers[*key].last_node.as_deref().is_none_or(|last| name <= last);
+        let is_public = node.is_some_and(|node| exposure::internet_addresses_of(node).is_some());
+        let reaches = |key: &&Key| {
+            let LoadBalancer { last_node, has_private, .. } = &balancers[*key];
+            last_node.as_deref().is_none_or(|last| name <= last) || (is_public && *has_private)
+        };
         Some(ports.iter().filter_map(|port| owners.get(port)).filter(reaches).cloned().collect())
     }
 
@@ -283,6 +320,41 @@ mod tests {
         assert_eq!(outcome(&["IPv4"], &nodes), "[192.0.2.1, 192.0.2.2]");
         assert_eq!(outcome(&["IPv6", "IPv4"], &nodes), "[fd00::1, 192.0.2.1, 192.0.2.2]");
         assert_eq!(outcome(&["IPv6"], &nodes[1..]), "no available node has an IPv6 address");
+    }
+
+    #[test]
+    fn private_addresses_are_published_only_if_there_is_no_public_one() {
+        let translated = |own: &str, external: &str, is_public: bool, reserved: Value| {
+            let mut node = Node::clone(&node(0, "True", &reserved));
+            node.status.addresses = vec![
+                json!({"type": "InternalIP", "address": own}),
+                json!({"type": "ExternalIP", "address": external}),
+            ];
+            if is_public {
+                node.meta.annotations.insert(exposure::PUBLIC_IP.into(), external.into());
+            }
+            Arc::new(node)
+        };
+        let holds = || json!({"loadBalancers": ["TCP/80"]});
+        let home = || translated("192.168.1.10", "198.51.100.20", false, holds());
+        let rented = |reserved| translated("10.0.0.5", "198.51.100.10", true, reserved);
+        let outcome = |requested: &str, nodes: &[_]| {
+            let spec =
+                json!({"loadBalancerIP": requested, "ports": [{"protocol": "TCP", "port": 80}]});
+            let service = serde_json::from_value(json!({"metadata": {}, "spec": spec}));
+            let addresses = State::default().ensure(&service.expect("a Service"), nodes);
+            format!("{:?}", addresses.unwrap_or_default())
+        };
+
+        let all = [home(), rented(holds()), node(1, "True", &holds())];
+        assert_eq!(outcome("", &all), "[198.51.100.10, 192.0.2.1]");
+        assert_eq!(outcome("", &all[..1]), "[192.168.1.10]");
+        let taken = rented(json!({"refused": {"TCP/80": "in use"}}));
+        assert_eq!(outcome("", &[home(), taken]), "[192.168.1.10]");
+        for requested in ["192.168.1.10", "10.0.0.5", "198.51.100.10"] {
+            assert_eq!(outcome(requested, &all), format!("[{requested}]"));
+        }
+        assert_eq!(outcome("198.51.100.20", &all), "[]", "a home's router lets nothing in");
     }
 
     #[test]

@@ -21,6 +21,7 @@ use api::lifecycle::Subresource;
 use api::{Ips, Key, Object};
 use controller_runtime::exposure::{
     FINALIZER, ReservedPorts, addresses_of, batch_period, is_included, is_managed,
+    public_addresses_of,
 };
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Index, Node, ObjectRef, Service};
@@ -231,7 +232,8 @@ async fn is_foreign(service: &Service, nodes: &Cache<Node>, api: &Api) -> Result
 
 fn is_at_node(service: &Service, nodes: &Cache<Node>) -> bool {
     let nodes = nodes.list();
-    let mut addresses = nodes.iter().filter_map(|node| addresses_of(node)).flat_map(Ips::iter);
+    let all = nodes.iter().flat_map(|node| [addresses_of(node), public_addresses_of(node)]);
+    let mut addresses = all.flatten().flat_map(Ips::iter);
     addresses.any(|address| is_at(service, address))
 }
 

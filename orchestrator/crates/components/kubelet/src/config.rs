@@ -152,7 +152,7 @@ impl Config {
 
     pub(crate) fn for_stats(&self, images: Arc<dyn ImageService>) -> pod_stats::Config {
         pod_stats::Config {
-            node_ip: self.node_ip().primary(),
+            node_ip: self.node_ip.clone(),
             node_name: self.node_name.clone(),
             data_dir: self.data_dir.clone(),
             log_dir: self.log_dir.clone(),

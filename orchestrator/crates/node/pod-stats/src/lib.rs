@@ -13,7 +13,6 @@ mod sockets;
 pub mod usage;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,8 +40,8 @@ const WINDOW_MAX: Duration = Duration::from_secs(90);
 #[derive(Clone)]
 pub struct Config {
     pub node_name: String,
-    /// The node's traffic is that of the interface with this address.
-    pub node_ip: IpAddr,
+    /// The node's traffic is that of the interface with the first of these addresses.
+    pub node_ip: tokio::sync::watch::Receiver<api::Ips>,
     pub data_dir: PathBuf,
     /// The directory of the pods' logs, usually `/var/log/pods`.
     pub log_dir: PathBuf,

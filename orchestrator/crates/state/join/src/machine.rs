@@ -127,13 +127,24 @@ pub async fn renew(data_dir: &Path, name: &str, addresses: &[IpAddr]) -> Result<
     for (nth, server) in (0..).zip(servers) {
         attempts.push(async move {
             sleep(STAGGER * nth).await;
-            ask_renewal(Connection::open(&server, pin, key).await?, name, addresses).await
+            let connection = Connection::open(&server, pin, key).await?;
+            let reached = connection.direct.remote;
+            let mut grant = ask_renewal(connection, name, addresses).await?;
+            // At another site the masters' own addresses may lead nowhere.
+            if !grant.masters.contains(&reached) {
+                grant.masters.clear();
+            }
+            Ok::<_, Error>(grant)
         });
     }
     let mut failure = None;
     while let Some(attempt) = attempts.next().await {
         match attempt {
-            Ok(grant) => return Ok(save(data_dir, membership, grant)?),
+            Ok(grant) => {
+                // The node may have found further masters meanwhile.
+                let known = Membership::read(data_dir)?.unwrap_or(membership);
+                return Ok(save(data_dir, known, grant)?);
+            }
             Err(error) if error.is_refusal() => return Err(error),
             Err(error) => failure = failure.or(Some(error)),
         }

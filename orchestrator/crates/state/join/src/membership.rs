@@ -43,7 +43,7 @@ pub struct Membership {
     pub role: Role,
     /// The `HOST:PORT` that it joined at; none on the first master.
     pub joined_at: Option<String>,
-    /// The API servers of the masters.
+    /// The API servers of the masters, at the addresses by which this machine reaches them.
     pub masters: Vec<SocketAddr>,
     /// Its subnet of the primary pod range.
     pub pod_cidr: IpRange,

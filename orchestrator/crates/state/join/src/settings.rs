@@ -33,6 +33,12 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The public addresses that flags have given the API. Which master has which is not said.
+    pub fn public_api_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let addresses = self.tls_sans.iter().filter_map(|name| name.parse().ok());
+        addresses.filter(|address| api::ip::is_public(*address))
+    }
+
     /// Whether a node's components must restart to go from these to `other`.
     pub fn differs_for_nodes(&self, other: &Self) -> bool {
         let used = |it: &Self| (it.cluster_cidr, it.service_cidr, it.domain.clone(), it.transport);

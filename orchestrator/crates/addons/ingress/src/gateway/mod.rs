@@ -21,7 +21,9 @@ mod withdrawal;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use api::{HasFamily as _, IpRanges};
+use tokio::sync::watch;
+
+use api::{HasFamily as _, IpRanges, Ips};
 use controller_runtime::Controller as _;
 use master_runtime::Context;
 use publish::Publisher;
@@ -44,7 +46,9 @@ pub(crate) struct Config {
     pub(crate) node_name: String,
     /// Where the nodes reach the sockets of Gateways: at most one address of each family.
     pub(crate) addresses: Vec<IpAddr>,
-    /// Whether those are on the pod network.
+    /// The machine's addresses, if the sockets move with them.
+    pub(crate) node_ip: Option<watch::Receiver<Ips>>,
+    /// Whether the sockets are on the pod network.
     pub(crate) is_on_pod_network: bool,
     /// The ports of Ingresses for HTTP and for HTTPS.
     pub(crate) shared_ports: [u16; 2],
@@ -57,23 +61,27 @@ impl Config {
             return None;
         }
 
-        // No Service can lead to any other address.
-        let is_usable = |address: &IpAddr| {
-            service_cidr.get(address.family()).is_some() && is_routable(*address)
-        };
-        let mut addresses: Vec<_> = proxy.advertise.iter().filter(is_usable).collect();
+        let mut addresses = usable(proxy.advertise, service_cidr);
         if let Some(others) = proxy.pod_network_addresses
             && !addresses.is_empty()
         {
-            addresses = others.iter().filter(is_usable).collect();
+            addresses = usable(others, service_cidr);
         }
+        let is_at_node_ip = proxy.listen.is_unspecified() && proxy.pod_network_addresses.is_none();
         Some(Self {
+            node_ip: if is_at_node_ip { proxy.node_ip.clone() } else { None },
             node_name: proxy.node_name.clone()?,
             addresses,
             is_on_pod_network: proxy.pod_network_addresses.is_some(),
             shared_ports: [proxy.http_port, proxy.https_port],
         })
     }
+}
+
+/// The addresses to which a Service can lead.
+fn usable(addresses: Ips, service_cidr: IpRanges) -> Vec<IpAddr> {
+    let is_usable = |ip: &IpAddr| service_cidr.get(ip.family()).is_some() && is_routable(*ip);
+    addresses.iter().filter(is_usable).collect()
 }
 
 /// Runs until the context stops. `hold` is dropped once the router has all listeners and routes.

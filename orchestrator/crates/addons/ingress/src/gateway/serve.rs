@@ -1,6 +1,7 @@
 //! Keeps the plan in step with the cluster, and this master's proxy in step with the plan.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,10 +9,11 @@ use futures_util::stream::{self, BoxStream, ReadyChunks, SelectAll};
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use api::kinds::{CONFIG_MAP, SECRET};
-use api::{HasFamily as _, Key, Status};
+use api::{HasFamily as _, IpRanges, Ips, Key, Status};
 use controller_runtime::WorkQueue;
 use controller_runtime::backend::{Record, Scope};
 use controller_runtime::key_index::KeyIndex;
@@ -22,12 +24,12 @@ use reverse_proxy::Scheme;
 
 use crate::claims::routed_hosts;
 use crate::classes::Classified;
-use crate::gateway::Config;
 use crate::gateway::objects::{Id, ObjectKind, Stored};
 use crate::gateway::plan::{Cluster, Input, Plan};
 use crate::gateway::publish::Item;
 use crate::gateway::slices::Slices;
 use crate::gateway::sockets::Sockets;
+use crate::gateway::{Config, usable};
 use crate::host_owners::Source;
 use crate::router::Router;
 
@@ -70,6 +72,19 @@ pub(crate) struct Server<'a> {
     sockets: Sockets<'a>,
     updates: ReadyChunks<SelectAll<BoxStream<'static, KindUpdate>>>,
     changes: Arc<Changes>,
+    node_ip: Option<Receiver<Ips>>,
+}
+
+/// Whether the sockets have an address in the cluster's second family.
+fn is_dual_stack(addresses: &[IpAddr], service_cidr: IpRanges) -> bool {
+    let secondary = service_cidr.families().secondary();
+    addresses.iter().any(|address| Some(address.family()) == secondary)
+}
+
+async fn next_addresses(node_ip: Option<&mut Receiver<Ips>>) -> Option<Ips> {
+    let node_ip = node_ip?;
+    node_ip.changed().await.ok()?;
+    Some(*node_ip.borrow())
 }
 
 impl<'a> Server<'a> {
@@ -80,11 +95,10 @@ impl<'a> Server<'a> {
         slices: &'a Slices,
     ) -> Self {
         let service_cidr = context.registry.service_cidr();
-        let secondary = service_cidr.families().secondary();
         let cluster = Cluster {
             shared_ports: config.shared_ports,
             service_cidr,
-            is_dual_stack: config.addresses.iter().any(|it| Some(it.family()) == secondary),
+            is_dual_stack: is_dual_stack(&config.addresses, service_cidr),
             added_ranges: context.caches.get(),
             services: context.caches.get(),
             namespaces: context.caches.get(),
@@ -103,6 +117,7 @@ impl<'a> Server<'a> {
             sockets: Sockets::new(router.proxy.clone(), config, slices),
             router,
             updates: updates.ready_chunks(BATCH),
+            node_ip: config.node_ip.clone(),
         }
     }
 
@@ -138,6 +153,7 @@ impl<'a> Server<'a> {
                     updates.into_iter().for_each(|update| self.apply(update));
                 }
                 () = self.changes.added.notified() => {}
+                Some(now) = next_addresses(self.node_ip.as_mut()) => self.move_to(now),
                 () = sleep(RETRY), if !is_complete => {}
                 () = sleep_until(refused_due), if has_refused => {
                     self.shared.plan.lock().retry_refused_routes();
@@ -145,6 +161,14 @@ impl<'a> Server<'a> {
                 }
             }
         }
+    }
+
+    fn move_to(&self, node_ip: Ips) {
+        let service_cidr = self.context.registry.service_cidr();
+        let addresses = usable(node_ip, service_cidr);
+        let mut plan = self.shared.plan.lock();
+        plan.note_addresses(is_dual_stack(&addresses, service_cidr));
+        self.sockets.move_to(addresses, &plan);
     }
 
     fn apply(&self, (kind, update): KindUpdate) {

@@ -29,7 +29,8 @@ const MANAGED_BY: (&str, &str) =
 
 pub(crate) struct Slices {
     node: String,
-    addresses: Vec<IpAddr>,
+    /// Where the sockets listen. A port has the same number at each address.
+    addresses: Mutex<Vec<IpAddr>>,
     is_on_pod_network: bool,
     services: Cache<Service>,
     slices: Cache<EndpointSlice>,
@@ -64,7 +65,7 @@ impl Slices {
         let services = context.caches.get();
         Self {
             node: config.node_name.clone(),
-            addresses: config.addresses.clone(),
+            addresses: Mutex::new(config.addresses.clone()),
             is_on_pod_network: config.is_on_pod_network,
             by_gateway: KeyIndex::of(&services, |service| gateway_of(service).map(|(key, _)| key)),
             services,
@@ -112,6 +113,15 @@ impl Slices {
         self.by_gateway.get(gateway).iter().filter_map(|key| self.services.get(key)).collect()
     }
 
+    pub(crate) fn addresses(&self) -> Vec<IpAddr> {
+        self.addresses.lock().clone()
+    }
+
+    /// The slices follow at the next [`Self::set_bound`].
+    pub(crate) fn set_addresses(&self, addresses: Vec<IpAddr>) {
+        *self.addresses.lock() = addresses;
+    }
+
     pub(crate) fn bound(&self, gateway: &Key) -> BTreeMap<Port, u16> {
         self.bound.lock().get(gateway).cloned().unwrap_or_default()
     }
@@ -127,7 +137,7 @@ impl Slices {
 
     /// The socket's port as this master's slice names it, perhaps from before a restart.
     pub(crate) fn announced(&self, gateway: &Key, port: Port) -> Option<u16> {
-        let family = self.addresses.first()?.family();
+        let family = self.addresses().first()?.family();
         let slice = self.slices.get(&self.key(&service_key(gateway, None), family))?;
         let entry = slice.ports.iter().find(|entry| entry["name"] == port.name())?;
         u16::try_from(entry["port"].as_u64()?).ok()
@@ -313,12 +323,12 @@ impl Controller<Api> for Slices {
         let ports = Vec::from_iter(bound.into_iter().map(port));
 
         if !ports.is_empty() {
-            for &address in &self.addresses {
+            for address in self.addresses() {
                 self.write(&service, address, &ports, api).await?;
             }
         }
         for family in IpFamily::ALL {
-            let has_address = self.addresses.iter().any(|address| address.family() == family);
+            let has_address = self.addresses().iter().any(|address| address.family() == family);
             if (ports.is_empty() || !has_address)
                 && let Some(slice) = self.slices.get(&self.key(key, family))
             {

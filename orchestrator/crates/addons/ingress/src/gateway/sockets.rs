@@ -14,6 +14,7 @@ use reverse_proxy::Proxy;
 use reverse_proxy::model::Listener;
 
 use crate::gateway::Config;
+use crate::gateway::objects::ObjectKind;
 use crate::gateway::plan::{Gateway, PORTS_MAX, Plan, Port, digest};
 use crate::gateway::slices::Slices;
 
@@ -22,12 +23,10 @@ const RANGE: Range<u16> = 29_000..29_000 + PORTS_MAX;
 
 pub(crate) struct Sockets<'a> {
     proxy: Proxy,
-    /// A port has the same number at each of them.
-    addresses: Vec<IpAddr>,
     node_name: String,
     /// The host ports of this node's pods. A socket there would take the port from its pod.
     host_ports: BTreeSet<i32>,
-    /// Knows the port of each open socket.
+    /// Knows the addresses, and the port of each open socket.
     slices: &'a Slices,
     /// The Gateways that lack a socket.
     failed: BTreeSet<Key>,
@@ -37,7 +36,6 @@ impl<'a> Sockets<'a> {
     pub(crate) fn new(proxy: Proxy, config: &Config, slices: &'a Slices) -> Self {
         Self {
             proxy,
-            addresses: config.addresses.clone(),
             node_name: config.node_name.clone(),
             host_ports: BTreeSet::new(),
             slices,
@@ -69,9 +67,23 @@ impl<'a> Sockets<'a> {
         self.failed.is_empty()
     }
 
+    /// Closes the sockets at other addresses than these. The next [`Self::update`] of a Gateway opens
+    /// its new ones.
+    pub(crate) fn move_to(&self, addresses: Vec<IpAddr>, plan: &Plan) {
+        let mut gone = self.slices.addresses();
+        gone.retain(|address| !addresses.contains(address));
+        for id in plan.ids(ObjectKind::Gateway) {
+            for port in self.slices.bound(&id.key).into_keys() {
+                let name = name(&id.key, port);
+                gone.iter().for_each(|address| self.proxy.close(&socket_name(&name, *address)));
+            }
+        }
+        self.slices.set_addresses(addresses);
+    }
+
     /// Opens, updates and closes the sockets of the `changed` Gateways, and of those that lack one.
     pub(crate) fn update(&mut self, plan: &Plan, changed: &BTreeSet<Key>) {
-        if self.addresses.is_empty() {
+        if self.slices.addresses().is_empty() {
             return;
         }
 
@@ -132,7 +144,7 @@ impl<'a> Sockets<'a> {
     }
 
     fn listen_at(&self, name: &str, port: u16, listeners: &[Listener]) -> io::Result<()> {
-        for &address in &self.addresses {
+        for address in self.slices.addresses() {
             let socket = socket_name(name, address);
             self.proxy.listen(&socket, (address, port).into(), listeners.to_vec())?;
         }
@@ -140,7 +152,10 @@ impl<'a> Sockets<'a> {
     }
 
     fn close(&self, name: &str) {
-        self.addresses.iter().for_each(|address| self.proxy.close(&socket_name(name, *address)));
+        self.slices
+            .addresses()
+            .iter()
+            .for_each(|address| self.proxy.close(&socket_name(name, *address)));
     }
 }
 

@@ -10,13 +10,16 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 
-use api::kinds::SECRET;
+use api::ip::is_public;
+use api::kinds::{NODE, SECRET};
 use api::time::human;
+use api::{Ips, Key};
 use base::duration::parse_ttl;
+use controller_runtime::exposure::public_addresses_of;
 use host::ranges::Ranges;
 use host::record::Record;
-use host::{addresses, data_dir};
-use join::{BootstrapToken, Membership, Role, TOKEN_NAMESPACE, Token, TokenInfo};
+use host::{addresses, data_dir, node_name};
+use join::{BootstrapToken, Membership, Role, Settings, TOKEN_NAMESPACE, Token, TokenInfo};
 use registry::{Actor, DeleteOptions, ListOptions, Registry, WriteOptions};
 
 use crate::datastore::maintenance::Target;
@@ -97,6 +100,9 @@ async fn create(
     let pin = join::authority(dir)?.context("the cluster has no CA yet")?;
     let ranges = Record::read(dir)?.map(|record| record.ranges()).unwrap_or_default();
     let server = own_address(dir, ranges)?;
+    // Masters need one network, so only nodes come from other sites.
+    let public =
+        if role == Role::Node { public_address(registry, dir, server).await? } else { None };
 
     let token = Token { role, pin, bootstrap: BootstrapToken::generate() };
     // Expiry is stored in whole seconds.
@@ -112,9 +118,12 @@ async fn create(
     };
     writeln!(hints, "To join a machine as a {role}, run this there {until}:")?;
     // The token selects the cluster: `up` refuses a data directory that holds another one.
-    let values = [server.to_string(), token.to_string()];
+    let values = [public.unwrap_or(server).to_string(), token.to_string()];
     let command = advice::Selection::default().command("up --join https://{} --token {}", &values);
     writeln!(hints, "  sudo {command}")?;
+    if public.is_some() {
+        writeln!(hints, "In this master's own network, a node can also join at https://{server}.")?;
+    }
     if role == Role::Master {
         writeln!(hints, "Whoever has this token can get all keys of the cluster.")?;
     }
@@ -139,6 +148,26 @@ fn own_address(dir: &Path, ranges: Ranges) -> anyhow::Result<SocketAddr> {
         Some(published) => Ok(published),
         None => Ok(addresses::advertised(listens, ranges)?),
     }
+}
+
+/// Where machines at other sites reach the API, if not at this master's `own` address: at its external
+/// one, or else at any public one that the API has.
+async fn public_address(
+    registry: &Registry,
+    dir: &Path,
+    own: SocketAddr,
+) -> anyhow::Result<Option<SocketAddr>> {
+    let node = match node_name::recorded(dir) {
+        Some(name) => registry.find(&NODE, &Key::cluster(name)).await?,
+        None => None,
+    };
+    let external = node.and_then(|node| public_addresses_of(&node.typed().ok()?));
+    let mut public = external.map(Ips::primary);
+    if public.is_none() && !is_public(own.ip()) {
+        let settings = Settings::read(registry.store()).await?;
+        public = settings.and_then(|settings| settings.public_api_addresses().next());
+    }
+    Ok(public.filter(|ip| *ip != own.ip()).map(|ip| SocketAddr::new(ip, own.port())))
 }
 
 async fn list(registry: &Registry) -> anyhow::Result<()> {

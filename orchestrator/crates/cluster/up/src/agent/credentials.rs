@@ -8,11 +8,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use time::OffsetDateTime;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::masters::Contact;
+use crate::components::node::NodeKeys;
+use api::Ips;
 use host::progress::Progress;
 use join::{Credentials, Membership};
+use kubelet::{Rotated, ServerTls};
 
 /// How long a start waits for a master before it goes on with what the node has.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,11 +27,11 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// The pause doubles up to this while new certificates are no better than the old ones.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// The renewal of one node's certificates for one address.
+/// The renewal of one node's certificates. The serving certificate follows its address.
 pub(super) struct Renewal<'a> {
     data_dir: &'a Path,
     name: &'a str,
-    addresses: [IpAddr; 1],
+    node_ip: watch::Receiver<Ips>,
     /// No master has answered since the node started or lost its connection.
     pending: bool,
     /// How often a renewal that was due has failed.
@@ -36,11 +40,11 @@ pub(super) struct Renewal<'a> {
 }
 
 impl<'a> Renewal<'a> {
-    pub(super) fn new(data_dir: &'a Path, name: &'a str, address: IpAddr) -> Self {
+    pub(super) fn new(data_dir: &'a Path, name: &'a str, node_ip: watch::Receiver<Ips>) -> Self {
         Self {
             data_dir,
             name,
-            addresses: [address],
+            node_ip,
             pending: true,
             errors: Arc::default(),
             contact: Arc::default(),
@@ -60,20 +64,25 @@ impl<'a> Renewal<'a> {
         Ok(())
     }
 
-    /// Renews when the certificates are due, and when `client` is rejected or reaches nobody.
+    /// Renews when the certificates are due, when the node has moved, and when `client` is rejected
+    /// or reaches nobody.
     /// Returns why the components, which run with `credentials` and `membership`, must restart.
     pub(super) async fn keep(
         &mut self,
         client: &component_client::Client,
         credentials: &Credentials,
         membership: &Membership,
+        keys: &NodeKeys,
     ) -> Result<&'static str, join::Error> {
         let mut pause = PAUSE;
+        let mut certified = Some(self.address()).filter(|own| credentials.covers(&[*own]));
         loop {
             sleep(pause).await;
             self.pending |= client.was_shut_out();
             self.pending |= self.contact.has_news.swap(false, Ordering::Relaxed);
-            let due = !self.suit(credentials);
+            let address = self.address();
+            self.pending |= certified != Some(address);
+            let due = !is_good(credentials);
             if !due {
                 pause = PAUSE;
             }
@@ -96,9 +105,15 @@ impl<'a> Renewal<'a> {
             }
             // With a clock that is wrong, only the masters can tell that new certificates are better.
             let is_better =
-                due && Credentials::read(self.data_dir).is_ok_and(|stored| self.suit(&stored));
+                due && Credentials::read(self.data_dir).is_ok_and(|stored| is_good(&stored));
             if is_better || is_rejected(client).await {
                 return Ok("the certificates are renewed");
+            }
+            if certified != Some(address) {
+                match self.replace_serving_certificate(keys) {
+                    Ok(()) => certified = Some(address),
+                    Err(error) => tasks::retrying!("cannot use the new certificate", error, PAUSE),
+                }
             }
             if due {
                 logging::warn!("the new certificates look invalid; is this machine's clock right?");
@@ -107,14 +122,21 @@ impl<'a> Renewal<'a> {
         }
     }
 
-    fn suit(&self, credentials: &Credentials) -> bool {
-        credentials.covers(&self.addresses)
-            && credentials.good_for().contains(&OffsetDateTime::now_utc())
+    fn address(&self) -> IpAddr {
+        self.node_ip.borrow().primary()
+    }
+
+    fn replace_serving_certificate(&self, keys: &NodeKeys) -> anyhow::Result<()> {
+        let Credentials { ca, serving_certificate, .. } = Credentials::read(self.data_dir)?;
+        let tls = ServerTls { certificate: serving_certificate, client_ca: ca, ..keys.tls() };
+        Rotated::check_tls(&tls).map_err(anyhow::Error::msg)?;
+        keys.rotated.set_tls(tls);
+        Ok(())
     }
 
     /// `None` if no master answers.
     async fn renew(&mut self) -> Result<Option<Membership>, join::Error> {
-        match join::renew(self.data_dir, self.name, &self.addresses).await {
+        match join::renew(self.data_dir, self.name, &[self.address()]).await {
             Ok(membership) => {
                 self.pending = false;
                 Ok(Some(membership))
@@ -127,6 +149,10 @@ impl<'a> Renewal<'a> {
             }
         }
     }
+}
+
+fn is_good(credentials: &Credentials) -> bool {
+    credentials.good_for().contains(&OffsetDateTime::now_utc())
 }
 
 /// Whether a master answers that it does not accept the certificate of `client`.

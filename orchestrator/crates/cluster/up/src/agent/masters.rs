@@ -1,5 +1,8 @@
 //! How a node finds the masters: it follows the endpoints of the `kubernetes` Service, and keeps
 //! them in its data directory for the next start. When none answers, it searches for them.
+//!
+//! Those endpoints mean nothing at another site. A node at which none of them proves to be a master
+//! forgets them, and uses the public addresses of the API that do.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -9,11 +12,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::components::changes;
-use crate::reach::{MasterAddresses, answering};
-use api::{IpRanges, Key};
+use crate::external_address::{self, External};
+use crate::reach::{MasterAddresses, answering, public_addresses};
+use api::{HasFamily as _, IpRanges, Key};
+use base::backoff::Backoff;
 use controller_runtime::Context;
 use controller_runtime::view::discovery::EndpointSlice;
 use flags::config::Config;
@@ -30,6 +35,9 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(5);
 const CONFIRM_PAUSE: Duration = Duration::from_secs(2);
 /// Between two probes of a node that has several ways to the masters.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+/// Between two attempts at the public addresses that have not answered yet. It doubles.
+const SURVEY_PAUSE: Duration = Duration::from_secs(2);
+const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(60);
 const LOST: &str = "no master answers at a known address or name, or to a broadcast on the \
     local networks; if the masters have new addresses, start `up` once with \
     `--join ADDRESS` of one of them";
@@ -50,32 +58,63 @@ pub(super) fn servers(membership: &Membership) -> Vec<String> {
     servers
 }
 
-/// Follows the masters, for one run of a node's components.
-pub(super) struct Follower<'a> {
-    pub(super) config: &'a Config,
-    pub(super) client: &'a component_client::Client,
-    pub(super) membership: &'a Membership,
-    pub(super) contact: Arc<Contact>,
+/// Where a node is, as seen from the masters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Site {
+    Unknown,
+    /// It uses the masters' own addresses.
+    Same,
+    /// Only public addresses lead to them.
+    Other,
 }
 
-impl Follower<'_> {
-    /// Tells the client of the masters as they come and go. Returns when they are reached from
-    /// another address than the node's, with that address.
-    pub(super) async fn run(&self, context: &Context, host: &HostWatch) -> IpAddr {
+/// Follows the masters, for one run of a node's components.
+pub(super) struct Follower<'a> {
+    config: &'a Config,
+    client: &'a component_client::Client,
+    membership: &'a Membership,
+    contact: Arc<Contact>,
+    /// The address from which the masters see the node.
+    pub(super) external_ip: External,
+}
+
+impl<'a> Follower<'a> {
+    pub(super) fn new(
+        config: &'a Config,
+        client: &'a component_client::Client,
+        membership: &'a Membership,
+        contact: &Arc<Contact>,
+    ) -> Self {
+        let external_ip = External::new(external_address::given(&config.flags.node));
+        Self { config, client, membership, contact: Arc::clone(contact), external_ip }
+    }
+
+    /// Tells the client of the masters as they come and go, and the `host` which of its addresses
+    /// reaches them.
+    pub(super) async fn run(&self, context: &Context, host: &HostWatch) -> ! {
         let known = watch::Sender::new(self.membership.masters.clone());
-        let (serving, seen) = watch::channel(Vec::new());
+        let serving = watch::Sender::new(Vec::new());
+        let ways = watch::Sender::new(Vec::new());
         let fixed_ip = host.fixed_ip.and_then(|fixed| fixed.get(host.ranges.primary_family()));
+        let settings = &self.membership.settings;
+        let nat = external_address::follow_nat(
+            self.client,
+            host.node_ip.subscribe(),
+            settings,
+            &self.external_ip,
+        );
         tokio::select! {
-            never = self.follow_service(context, &known, &serving) => match never {},
-            never = self.search(&known) => match never {},
-            address = self.better_address(host, seen), if fixed_ip.is_none() => address,
+            never = self.follow_service(context, &serving) => never,
+            never = self.keep_ways(host, serving.subscribe(), &known, &ways) => never,
+            never = self.search(&known) => never,
+            never = self.choose_link(host, ways.subscribe()), if fixed_ip.is_none() => never,
+            never = nat => never,
         }
     }
 
     async fn follow_service(
         &self,
         context: &Context,
-        known: &watch::Sender<Vec<SocketAddr>>,
         serving: &watch::Sender<Vec<SocketAddr>>,
     ) -> ! {
         let slices = context.caches.get();
@@ -90,7 +129,6 @@ impl Follower<'_> {
                 let before = last.as_ref().unwrap_or(&self.membership.masters);
                 let has_new = now.iter().any(|master| !before.contains(master));
                 self.contact.has_news.fetch_or(has_new, Ordering::Relaxed);
-                self.prefer(&now, known);
                 serving.send_replace(now.clone());
                 last = Some(now);
             }
@@ -98,9 +136,92 @@ impl Follower<'_> {
         }
     }
 
+    /// Turns the `serving` masters into the `ways` that lead to them from here.
+    async fn keep_ways(
+        &self,
+        host: &HostWatch,
+        mut serving: watch::Receiver<Vec<SocketAddr>>,
+        known: &watch::Sender<Vec<SocketAddr>>,
+        ways: &watch::Sender<Vec<SocketAddr>>,
+    ) -> ! {
+        let mut node_ip = host.node_ip.subscribe();
+        let mut contact = self.client.contact();
+        let mut backoff = Backoff::new(SURVEY_PAUSE, SURVEY_PAUSE_MAX);
+        let mut site = Site::Unknown;
+        loop {
+            let own = serving.borrow_and_update().clone();
+            // While the line is down, silence proves nothing.
+            let has_line =
+                matches!(*contact.borrow_and_update(), component_client::Contact::Made(_));
+            if site != Site::Same && has_line && !own.is_empty() {
+                site = self.survey(site, &own, known).await;
+            }
+            let now = match site {
+                Site::Unknown => Vec::new(),
+                Site::Same => {
+                    self.prefer(&own, known);
+                    own
+                }
+                Site::Other => known.borrow().clone(),
+            };
+            ways.send_if_modified(|last| std::mem::replace(last, now) != *last);
+
+            tokio::select! {
+                Ok(()) = serving.changed() => {
+                    if site == Site::Other {
+                        site = Site::Unknown;
+                    }
+                }
+                Ok(()) = node_ip.changed() => site = Site::Unknown,
+                Ok(()) = contact.changed(), if site != Site::Same => {}
+                () = backoff.wait(), if site != Site::Same => continue,
+            }
+            backoff.reset();
+        }
+    }
+
+    /// Finds out where the node is. At another site, makes `known` the public addresses at which a
+    /// master has answered. The masters' `own` addresses are tried only while the site is unknown.
+    async fn survey(
+        &self,
+        site: Site,
+        own: &[SocketAddr],
+        known: &watch::Sender<Vec<SocketAddr>>,
+    ) -> Site {
+        let data_dir = &self.config.data_dir;
+        // A renewal may have brought further addresses.
+        let saved = Membership::read(data_dir).ok().flatten();
+        let mut public =
+            public_addresses(saved.as_ref().unwrap_or(self.membership), own[0].port()).await;
+        public.retain(|address| !own.contains(address));
+        let before = known.borrow().clone();
+        let has_no_other_way = public.is_empty() && before.iter().any(|way| own.contains(way));
+        if site == Site::Unknown && (has_no_other_way || !answering(data_dir, own).await.is_empty())
+        {
+            return Site::Same;
+        }
+
+        let mut asked = public.clone();
+        asked.retain(|address| site == Site::Unknown || !before.contains(address));
+        let found = answering(data_dir, &asked).await;
+        if found.is_empty() {
+            return site;
+        }
+        public.retain(|address| found.contains(address) || before.contains(address));
+        if public != before {
+            logging::info!(addresses = ?public, "this node reaches the masters from another site");
+            self.set_masters(public, known);
+        }
+        Site::Other
+    }
+
     /// Puts these masters before the `known` ones.
     fn prefer(&self, first: &[SocketAddr], known: &watch::Sender<Vec<SocketAddr>>) {
         let masters = remembered(first, &known.borrow());
+        self.set_masters(masters, known);
+    }
+
+    fn set_masters(&self, masters: Vec<SocketAddr>, known: &watch::Sender<Vec<SocketAddr>>) {
         if let Err(error) = save(&self.config.data_dir, &masters) {
             logging::warn!(%error, "cannot save the masters' addresses");
         }
@@ -163,32 +284,38 @@ impl Follower<'_> {
         candidates
     }
 
-    /// Waits until the `serving` masters answer only another address than the node's.
-    async fn better_address(
-        &self,
-        host: &HostWatch,
-        mut serving: watch::Receiver<Vec<SocketAddr>>,
-    ) -> IpAddr {
-        let node_ip = host.node_ip.primary();
+    /// Has the node move when the masters answer only another of the machine's addresses.
+    async fn choose_link(&self, host: &HostWatch, mut ways: watch::Receiver<Vec<SocketAddr>>) -> ! {
+        let mut node_ip = host.node_ip.subscribe();
         let mut pending = None;
         loop {
-            let masters = serving.borrow_and_update().clone();
-            let ways = MasterAddresses::new(&masters, self.membership).await;
-            if masters.is_empty() || ways.sources().iter().all(|source| *source == node_ip) {
-                pending = None;
-                // The sender outlives this future.
-                let _ = serving.changed().await;
+            let own = node_ip.borrow_and_update().get(host.ranges.primary_family());
+            let masters = ways.borrow_and_update().clone();
+            let routes = MasterAddresses::new(&masters, self.membership).await;
+            let is_other = |source: &IpAddr| {
+                source.family() == host.ranges.primary_family() && Some(*source) != own
+            };
+            let has_choice = !masters.is_empty() && routes.sources().iter().any(is_other);
+            let open =
+                if has_choice { routes.open(&self.config.data_dir).await } else { Vec::new() };
+
+            let best = addresses::address_towards(&open, host.ranges, None, own);
+            let better = best.ok().filter(|best| !open.is_empty() && Some(*best) != own);
+            if better.is_some() && better != pending {
+                pending = better;
+                sleep(CONFIRM_PAUSE).await;
                 continue;
             }
-            let open = ways.open(&self.config.data_dir).await;
-            let best = addresses::address_towards(&open, host.ranges, None, Some(node_ip));
-            let better = best.ok().filter(|best| !open.is_empty() && *best != node_ip);
-            match better {
-                Some(address) if better == pending => return address,
-                Some(_) => sleep(CONFIRM_PAUSE).await,
-                None => drop(timeout(PROBE_INTERVAL, serving.changed()).await),
+            if better.is_some() {
+                host.masters.send_replace(open);
             }
-            pending = better;
+
+            pending = None;
+            tokio::select! {
+                Ok(()) = ways.changed() => {}
+                Ok(()) = node_ip.changed() => {}
+                () = sleep(PROBE_INTERVAL), if has_choice => {}
+            }
         }
     }
 }

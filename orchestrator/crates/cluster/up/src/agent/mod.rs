@@ -1,8 +1,8 @@
 //! The process of `up` on a node that has joined by token: kubelet, proxy and DNS over the API, and
 //! the tunnel to the masters. It holds no key but its own.
 //!
-//! Like a master, it restarts its components within the process when the machine's address or the
-//! certificates change. It needs no master to start: pods that ran are adopted and kept running.
+//! Like a master, it restarts its components within the process when the certificates or the
+//! cluster's settings change. It needs no master to start: pods that ran are adopted and kept running.
 
 mod checkpoint;
 mod credentials;
@@ -10,9 +10,8 @@ mod holder;
 mod masters;
 mod rotation;
 
-use std::net::IpAddr;
-
 use anyhow::Context as _;
+use tokio::sync::watch::Sender;
 
 use admin::status::check;
 use api::Ips;
@@ -24,14 +23,15 @@ use host::ranges::{Ranges, RequestedRanges};
 use host::record::{NodeTrace, Record};
 use host::report::Report;
 use host::signals::{ShutdownMode, Signals};
-use host::watch::HostWatch;
+use host::watch::{HostWatch, PrimaryAddress};
 use host::{addresses, claim, node_name, notify};
-use join::{Credentials, Membership};
+use join::{Credentials, Membership, Transport};
 use pki::jwt::SigningKeys;
 
 use self::credentials::Renewal;
 use self::holder::Claim;
-use crate::components::node::{NodeKeys, given_external_ips};
+use self::masters::Follower;
+use crate::components::node::NodeKeys;
 use crate::components::stages::Stages;
 use crate::components::task_report::{self, Destination};
 use crate::node::NodeSetup;
@@ -92,29 +92,31 @@ impl<'a> Agent<'a> {
         let config = self.config;
         let data_dir = self.data.path();
         let watch = Box::pin(self.read_host(&read_membership(self.data)?)).await?;
-        let mut renewal = Renewal::new(data_dir, &config.node_name, watch.node_ip.primary());
+        let mut renewal = Renewal::new(data_dir, &config.node_name, watch.node_ip.subscribe());
         self.renew_at_start(&mut renewal, progress).await?;
         let membership = read_membership(self.data)?;
-        if Ranges::of(&membership.settings) != watch.ranges {
-            return Ok(Outcome::Restart("the cluster's ranges have changed".to_owned()));
+        let network = (Ranges::of(&membership.settings), primary_address(&membership));
+        if network != (watch.ranges, watch.primary) {
+            return Ok(Outcome::Restart("the cluster's network has changed".to_owned()));
         }
         let credentials = read_credentials(data_dir)?;
         self.claim_ranges(watch.ranges).await?;
 
         let stages = Stages::new(config, watch.ranges, self.was_ready);
         let client = connect(&credentials, &membership, &stages)?;
-        let claim = Claim::at(&mut self.claim, config, watch.node_ip.primary());
+        let claim = Claim::at(&mut self.claim, config, watch.node_ip.subscribe());
         let guarded = claim.guard(&client);
         let context = checkpoint::context(&guarded, &membership, &stages);
         claim.start_disk_guard(&stages, &context);
         let destination = Destination::Lease(context.backend().clone());
         task_report::start(&stages.edge, &config.node_name, destination);
+        let follower = Follower::new(config, &client, &membership, &renewal.contact);
         let setup = NodeSetup {
             config,
             membership: &membership,
             footprint: &self.footprint,
-            node_ip: tokio::sync::watch::channel(watch.node_ip).1,
-            external_ip: tokio::sync::watch::channel(given_external_ips(&config.flags.node)).1,
+            node_ip: watch.node_ip.subscribe(),
+            external_ip: follower.external_ip.subscribe(),
             keys: node_keys(&credentials, &renewal),
             masters: Some(guarded.with_own_connection()),
             routes: None,
@@ -133,16 +135,13 @@ impl<'a> Agent<'a> {
             stages.supervisor.allow_restarts();
             std::future::pending().await
         };
-        let contact = std::sync::Arc::clone(&renewal.contact);
-        let follower =
-            masters::Follower { config, client: &client, membership: &membership, contact };
         let outcome = tokio::select! {
             failure = start => failure,
             duplicate = Box::pin(claim.keep(&client, &context)) => Err(duplicate.into()),
             outcome = stages.failed(|| false) => outcome,
-            address = Box::pin(follower.run(&context, &watch)) => Ok(self.move_to(address)),
+            never = Box::pin(follower.run(&context, &watch)) => match never {},
             change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
-            change = Box::pin(renewal.keep(&client, &credentials, &membership)) => match change {
+            change = Box::pin(renewal.keep(&client, &credentials, &membership, &setup.keys)) => match change {
                 Ok(change) => Ok(Outcome::Restart(change.to_owned())),
                 Err(refusal @ join::Error::Revoked { .. }) => {
                     stop_revoked(&stages, &mut self.signals, progress).await;
@@ -156,6 +155,7 @@ impl<'a> Agent<'a> {
                 stages.stop(mode, &mut self.signals, progress).await.map(|()| Outcome::Stopped)
             }
         };
+        self.node_ip = Some(watch.node_ip());
         stages.abandon().await;
         outcome
     }
@@ -171,11 +171,6 @@ impl<'a> Agent<'a> {
             Box::pin(self.stop_pods(progress)).await;
         }
         renewed
-    }
-
-    fn move_to(&mut self, address: IpAddr) -> Outcome {
-        self.node_ip = Some(address.into());
-        Outcome::Restart(format!("this node now reaches the masters from its address {address}"))
     }
 
     /// Stops the pods of the last run, before any component has started.
@@ -203,14 +198,17 @@ impl<'a> Agent<'a> {
                     .await
             }
         };
-        let node_ip = addresses::node_addresses(&masters, ranges, fixed_ip, self.node_ip)
+        let primary = primary_address(membership);
+        let found = addresses::node_addresses(&masters, ranges, fixed_ip, self.node_ip)
             .context("cannot list this machine's addresses")?;
+        let node_ip = primary.usable(found, ranges).or(self.node_ip).unwrap_or(found);
         self.node_ip = Some(node_ip);
         Ok(HostWatch {
             host_name: host::name()?,
-            node_ip,
+            node_ip: Sender::new(node_ip),
+            primary,
             fixed_ip,
-            masters,
+            masters: Sender::new(masters),
             // A node restarts for its certificates only once it has new ones.
             certificates_good_for: time::OffsetDateTime::UNIX_EPOCH
                 ..time::Date::MAX.midnight().assume_utc(),
@@ -234,6 +232,15 @@ impl<'a> Agent<'a> {
             record.write(self.data.path()).with_context(|| cannot_write(self.data))?;
         }
         Ok(())
+    }
+}
+
+fn primary_address(membership: &Membership) -> PrimaryAddress {
+    match membership.settings.transport {
+        // Without a bridge of ours, the DNS server listens at the node's address.
+        Transport::Cni => PrimaryAddress::Bound,
+        Transport::Vxlan { .. } | Transport::Direct => PrimaryAddress::Followed,
+        Transport::Wireguard { .. } => PrimaryAddress::Optional,
     }
 }
 

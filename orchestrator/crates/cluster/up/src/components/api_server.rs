@@ -40,6 +40,7 @@ pub(crate) struct OnMaster {
     pub(crate) guard: Option<apiserver::Guard>,
     pub(crate) images: Option<pushed_images::Config>,
     pub(crate) backups: Option<Arc<dyn apiserver::Backups>>,
+    pub(crate) dialed: apiserver::DialedAddresses,
 }
 
 impl ApiServer<'_> {
@@ -97,6 +98,7 @@ impl ApiServer<'_> {
                 ..Default::default()
             },
             bootstrapped: Default::default(),
+            dialed: master.dialed,
         };
         spawn(stage, config);
         Ok(())

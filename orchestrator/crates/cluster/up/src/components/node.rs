@@ -64,11 +64,6 @@ impl NodeKeys {
     }
 }
 
-/// The external addresses that `--node-external-ip` gives.
-pub(crate) fn given_external_ips(flags: &NodeFlags) -> Option<ExternalIps> {
-    flags.node_external_ip.map(|addresses| ExternalIps { addresses, is_public: true })
-}
-
 /// What the kubelet is started with.
 pub(crate) struct Kubelet<'a> {
     pub(crate) flags: &'a NodeFlags,

@@ -134,6 +134,7 @@ fn config(
         backups: None,
         compatibility: features::compatibility(policy)?,
         bootstrapped: watch::Sender::new(false),
+        dialed: Default::default(),
     })
 }
 

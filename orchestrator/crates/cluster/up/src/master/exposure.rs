@@ -58,7 +58,7 @@ pub(super) fn start(
     });
 
     let context = context.separate();
-    let node_ip = setup.node_ip;
+    let node_ip = setup.node_ip();
     stage.supervise("cleanup", move |_| clean_up(context.clone(), flags, ingress.clone(), node_ip));
     Arc::new(RouteUsage(reports))
 }
@@ -80,6 +80,7 @@ fn master_ingress_config(setup: &Setup<'_>, reports: Arc<ingress::Reports>) -> i
         pod_network_addresses: if has_wireguard { Ips::first_of_each(bridge) } else { None },
         node_name: Some(setup.config.node_name.clone()),
         is_master: true,
+        node_ip: Some(setup.node_ip.clone()),
         is_balancer_disabled: setup.config.flags.is_disabled(Addon::ServiceLb),
         acme: acme_config(&setup.config.flags.acme),
         trusted_proxies: flags.ingress_trusted_proxies.clone(),
@@ -91,7 +92,7 @@ fn master_ingress_config(setup: &Setup<'_>, reports: Arc<ingress::Reports>) -> i
         ..ingress_config(
             setup.config.flags.exposure.ingress,
             setup.ranges,
-            setup.node_ip,
+            setup.node_ip(),
             cluster.domain.clone(),
         )
     }
@@ -149,7 +150,7 @@ fn start_load_balancers(
 ) {
     let flags = &setup.config.flags;
     let name = setup.config.node_name.clone();
-    let node_ip = setup.node_ip;
+    let node_ip = setup.node_ip();
     let metric = setup.footprint.metric;
     let provider = move || cloud::Local::new(&name, node_ip.primary(), metric).with_routes(false);
     let context = context.separate();

@@ -8,15 +8,20 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::components::node::NodeKeys;
+use api::Ips;
 use controllers::Authority;
 use pki::jwt::SigningKeys;
 use pki::machine::NodeIssuer;
 use pki::{Names, Pki};
 
+const RETRY: Duration = Duration::from_secs(5);
+
 /// What each component follows.
 pub(crate) struct LiveKeys {
     dir: PathBuf,
     names: Names,
+    /// The machine's addresses, if they have changed since `names` were made.
+    node_ip: Mutex<Option<Ips>>,
     /// The API server's further names. Locked during a reload, so that the last one counts.
     api_sans: Mutex<Vec<String>>,
     signing_duration: Duration,
@@ -43,6 +48,7 @@ impl LiveKeys {
             issuer: watch::Sender::new(NodeIssuer::open(&dir)?),
             dir,
             names,
+            node_ip: Mutex::default(),
             api_sans: Mutex::new(api_sans),
             signing_duration,
             token_keys: pki.token_keys.clone(),
@@ -66,10 +72,29 @@ impl LiveKeys {
             let mut api_sans = keys.api_sans.lock();
             change(&mut api_sans)?;
             let pki =
-                Pki::open(&keys.dir, &keys.names, &api_sans, time::OffsetDateTime::now_utc())?;
+                Pki::open(&keys.dir, &keys.names(), &api_sans, time::OffsetDateTime::now_utc())?;
             keys.publish(&pki).map(|()| pki)
         };
         tokio::task::spawn_blocking(reload).await?
+    }
+
+    /// Issues the certificates for each new address of the machine.
+    pub(super) async fn follow(self: Arc<Self>, mut node_ip: watch::Receiver<Ips>) {
+        while node_ip.changed().await.is_ok() {
+            *self.node_ip.lock() = Some(*node_ip.borrow());
+            if let Err(error) = self.reload(|_| Ok(())).await {
+                tasks::retrying!("cannot issue certificates for the new address", error, RETRY);
+                tokio::time::sleep(RETRY).await;
+                node_ip.mark_changed();
+            }
+        }
+    }
+
+    fn names(&self) -> Names {
+        let mut names = self.names.clone();
+        let present = self.node_ip.lock().into_iter().flat_map(Ips::iter);
+        names.addresses.extend(present.filter(|address| !self.names.addresses.contains(address)));
+        names
     }
 
     fn publish(&self, pki: &Pki) -> anyhow::Result<()> {

@@ -37,6 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use tokio::sync::watch::Sender;
 
 use admin::datastore::backend::{Backend, NotAdmitted, StopReason, Waiting, is_out_of_reach};
 use admin::datastore::member_file::{MemberFile, MemberState};
@@ -52,7 +53,7 @@ use host::ranges::{Ranges, RequestedRanges};
 use host::record::{KubeconfigEntry, NodeTrace, Record};
 use host::report::Report;
 use host::signals::{ShutdownMode, Signals};
-use host::watch::HostWatch;
+use host::watch::{HostWatch, PrimaryAddress};
 use host::{addresses, claim, node_name, notify};
 use join::{Membership, Transport};
 use kubelet::RunningPods;
@@ -65,7 +66,7 @@ use self::start::{Listeners, Ready, Setup};
 use crate::components::stages::Stages;
 use crate::failure::{StoreNeedsRepair, StoreStopped, is_for_lack_of_quorum, is_for_lack_of_space};
 use crate::reach::MasterAddresses;
-use crate::{Outcome, security, stall};
+use crate::{Outcome, external_address, security, stall};
 
 /// Between two attempts to reach the store, or to get a place in it.
 const STORE_RETRY: Duration = Duration::from_secs(1);
@@ -212,7 +213,7 @@ impl<'a> Master<'a> {
                 0 => progress.done("certificates", ""),
                 count => progress.done("certificates", &format!("{count} made")),
             }
-            let address = Some(watch.node_ip.primary()).filter(|ip| *ip != self.ranges.bridge());
+            let address = Some(watch.node_ip().primary()).filter(|ip| *ip != self.ranges.bridge());
             let member = LocalMember::new(self.config, &self.footprint, self.ranges, address);
             match Box::pin(start_store(self.config, &pki, &member, progress)).await {
                 Err(error) if self.is_transient(&error) => {
@@ -358,9 +359,10 @@ impl<'a> Master<'a> {
         let pki = self.certificates(self.config, &host_name)?.1;
         let watch = HostWatch {
             host_name,
-            node_ip,
+            node_ip: Sender::new(node_ip),
+            primary: PrimaryAddress::Bound,
             fixed_ip,
-            masters,
+            masters: Sender::new(masters),
             certificates_good_for: pki.good_for()?,
             ranges: self.ranges,
             footprint: self.config.has_node().then(|| self.footprint.clone()),
@@ -391,9 +393,10 @@ impl<'a> Master<'a> {
             membership,
             footprint: &self.footprint,
             pki,
-            advertise: advertised(config, membership, watch.node_ip.primary()),
+            advertise: advertised(config, membership, watch.node_ip().primary()),
             keys,
-            node_ip: watch.node_ip,
+            node_ip: watch.node_ip.subscribe(),
+            external_ip: Sender::new(external_address::given(&config.flags.node)),
             members: Arc::new(admin::members::Service::new(&backend.store, member)),
             is_hub: self.is_hub,
             backups: &backups,
@@ -408,13 +411,7 @@ impl<'a> Master<'a> {
             };
             is_ready.set(true);
             config.record_settings();
-            notify::ready(ready.headline());
-            if self.was_ready {
-                progress.print(&format!("{} again after {}.", ready.headline(), progress.total()));
-            } else {
-                print_ready(ready, progress, &kubeconfig, &setup);
-            }
-            Report::Ready.send();
+            announce(ready, self.was_ready, progress, &kubeconfig, &setup);
             self.was_ready = true;
             stages.supervisor.allow_restarts();
             shared_flags::end_turn(&backend.store, &config.node_name).await;
@@ -640,6 +637,22 @@ fn advertised(config: &Config, membership: &Membership, node_ip: IpAddr) -> Sock
 /// A node's address on its bridge: the first of its pod range.
 fn bridge(pod_cidr: IpRange) -> IpAddr {
     pod_cidr.nth(1).unwrap_or_else(|| pod_cidr.network())
+}
+
+fn announce(
+    ready: Ready,
+    again: bool,
+    progress: &Progress,
+    kubeconfig: &KubeconfigEntry,
+    setup: &Setup<'_>,
+) {
+    notify::ready(ready.headline());
+    if again {
+        progress.print(&format!("{} again after {}.", ready.headline(), progress.total()));
+    } else {
+        print_ready(ready, progress, kubeconfig, setup);
+    }
+    Report::Ready.send();
 }
 
 fn print_ready(ready: Ready, progress: &Progress, kubeconfig: &KubeconfigEntry, setup: &Setup<'_>) {

@@ -185,6 +185,9 @@ impl Start<'_> {
             store_id: self.store_id,
             flags: ClusterFlags::default(),
         };
+        // Nodes at other sites look for the masters at these addresses.
+        let external = flags.node.node_external_ip.into_iter().flat_map(api::Ips::iter);
+        new.tls_sans.extend(external.map(|address| address.to_string()));
         let shared = stored.filter(|_| self.role != MasterRole::Alone);
         if let Some(stored) = shared {
             self.inherit(&mut new, stored)?;

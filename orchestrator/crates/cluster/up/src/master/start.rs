@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use tokio::sync::watch;
+
 use api::{Ips, Key};
 use controller_runtime::Cache;
 use controller_runtime::view::Namespace;
@@ -23,10 +25,11 @@ use super::settings::Follower;
 use super::{exposure, federating, pushed_images, range_change, reserve, tunnels, vip};
 use crate::components::api_server::{ApiServer, OnMaster};
 use crate::components::control_plane::{Controllers, start_scheduler};
-use crate::components::node::{NodeKeys, given_external_ips, withdraw_dns};
+use crate::components::node::{NodeKeys, withdraw_dns};
 use crate::components::stages::Stages;
 use crate::components::task_report::{self, Destination};
 use crate::components::{Stage, access, new_registry, wait_until};
+use crate::external_address::{External, Learner};
 use crate::monitoring;
 use crate::node::{LACKS_RUNTIME, NodeSetup};
 
@@ -59,7 +62,9 @@ pub(super) struct Setup<'a> {
     pub(super) keys: &'a Arc<LiveKeys>,
     /// Where the `kubernetes` Service leads to.
     pub(super) advertise: SocketAddr,
-    pub(super) node_ip: Ips,
+    /// The first address stays the same during a run.
+    pub(super) node_ip: watch::Receiver<Ips>,
+    pub(super) external_ip: External,
     /// Answers the other masters about the store's members.
     pub(super) members: Arc<admin::members::Service>,
     /// Whether the cluster is the hub of a federation.
@@ -92,7 +97,7 @@ impl Setup<'_> {
         task_report::start(&stages.front, &config.node_name, destination);
         exposure::install_definitions(self, &stages.control, registry).await;
         super::volume_snapshots::install_definitions(self, &stages.control, registry).await;
-        self.start_front(stages, registry, listeners)?;
+        Box::pin(self.start_front(stages, registry, listeners)).await?;
 
         let control = &stages.control;
         let context = control.context(registry).with_leader_election(&config.node_name);
@@ -196,7 +201,7 @@ impl Setup<'_> {
     }
 
     /// Starts the API server, and what leads to it.
-    fn start_front(
+    async fn start_front(
         &self,
         stages: &Stages,
         registry: &Registry,
@@ -208,6 +213,8 @@ impl Setup<'_> {
         let is_hardened = self.membership.settings.security().is_hardened;
         let audit_log = access::audit_log(&config.flags.api.access, is_hardened, &config.data_dir);
         data_dir::record_audit_log(&config.data_dir, audit_log.as_deref());
+        let dialed = apiserver::DialedAddresses::default();
+        self.follow_addresses(&stages.front, registry, &follower, &dialed).await?;
         let server = ApiServer {
             is_hardened,
             flags: &config.flags.api,
@@ -226,6 +233,7 @@ impl Setup<'_> {
                     .then(|| reserve::guard(&config.node_name, &config.data_dir)),
                 images: Some(pushed_images::registry(config)),
                 backups: Some(self.backups.clone()),
+                dialed,
             },
         };
         server.start(&stages.front, registry.clone(), share(&listeners.api)?)?;
@@ -244,6 +252,30 @@ impl Setup<'_> {
             });
         }
         stages.front.supervise("settings", move |stop| follower.clone().run(stop));
+        Ok(())
+    }
+
+    /// Keeps the certificates and the external addresses up to date with the machine.
+    async fn follow_addresses(
+        &self,
+        stage: &Stage,
+        registry: &Registry,
+        follower: &Follower,
+        dialed: &apiserver::DialedAddresses,
+    ) -> anyhow::Result<()> {
+        stage.tasks.spawn_transient(Box::pin(Arc::clone(self.keys).follow(self.node_ip.clone())));
+        if self.config.flags.node.node_external_ip.is_some() {
+            return Ok(());
+        }
+
+        let learner = Learner {
+            node_ip: self.node_ip.clone(),
+            settings: follower.settings.subscribe(),
+            dialed: dialed.clone(),
+            external: self.external_ip.clone(),
+        };
+        learner.recall(registry, &self.config.node_name).await?;
+        stage.tasks.spawn_transient(Box::pin(learner.run()));
         Ok(())
     }
 
@@ -268,13 +300,18 @@ impl Setup<'_> {
         Ok(())
     }
 
+    /// The node's present addresses.
+    pub(super) fn node_ip(&self) -> Ips {
+        *self.node_ip.borrow()
+    }
+
     /// Where other machines reach the API server.
     pub(super) fn api_for_machines(&self) -> SocketAddr {
         let api = self.config.api;
         if addresses::is_specific(api.ip()) {
             api
         } else {
-            SocketAddr::new(self.node_ip.primary(), api.port())
+            SocketAddr::new(self.node_ip().primary(), api.port())
         }
     }
 
@@ -290,14 +327,14 @@ impl Setup<'_> {
 
     /// The settings of this master's own node.
     pub(super) fn node(&self) -> anyhow::Result<NodeSetup<'_>> {
-        let Self { config, membership, footprint, node_ip, pki, .. } = *self;
+        let Self { config, membership, footprint, pki, .. } = *self;
         let keys = NodeKeys { rotated: self.keys.kubelet.clone(), ..NodeKeys::of_master(pki)? };
         Ok(NodeSetup {
             config,
             membership,
             footprint,
-            node_ip: tokio::sync::watch::channel(node_ip).1,
-            external_ip: tokio::sync::watch::channel(given_external_ips(&config.flags.node)).1,
+            node_ip: self.node_ip.clone(),
+            external_ip: self.external_ip.subscribe(),
             keys,
             masters: None,
             routes: None,

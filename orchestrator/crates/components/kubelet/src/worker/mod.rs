@@ -113,6 +113,8 @@ pub(super) struct Worker {
     clock: Clock,
     outage: Outage,
     device_health: watch::Receiver<()>,
+    /// The status has the node's addresses.
+    node_ip: watch::Receiver<object_model::Ips>,
 }
 
 impl Worker {
@@ -138,6 +140,7 @@ impl Worker {
             clock: Clock::new(pod.shared().cluster.context.clock_jumps()),
             outage: Outage::new(pod.shared().runtime.availability()),
             device_health: pod.shared().devices.changes(),
+            node_ip: pod.shared().config.node_ip.clone(),
             pod,
         })
     }
@@ -615,6 +618,7 @@ impl Worker {
                 }
             }
             Ok(()) = self.device_health.changed(), if shared.devices.is_holder(&uid) => {}
+            Ok(()) = self.node_ip.changed() => {}
             Ok(()) = self.outage.changed() => {}
             Some(()) = self.resizer.room() => {}
             () = self.clock.sleep_until(wake_ms) => {}

@@ -148,9 +148,15 @@ async fn sample(
         run_blocking(move || usage.save())
     };
 
-    let mut sampler = Sampler::new(usage.config.node_ip);
+    let mut node_ip = usage.config.node_ip.clone();
+    let mut sampler = Sampler::new(node_ip.borrow_and_update().primary());
     let mut saved = Instant::now();
     while !stop.is_cancelled() {
+        // The address may be on another interface, whose counters have nothing to do with the last.
+        if node_ip.has_changed().unwrap_or(false) {
+            sampler = Sampler::new(node_ip.borrow_and_update().primary());
+        }
+
         let usage = Arc::clone(usage);
         let views = pods.states();
         let pass = run_blocking(move || {

@@ -174,6 +174,13 @@ impl Plan {
         }
     }
 
+    /// Marks all Gateways, because the master has other addresses.
+    pub(crate) fn note_addresses(&mut self, is_dual_stack: bool) {
+        self.sources.cluster.is_dual_stack = is_dual_stack;
+        let gateways: Vec<_> = self.ids(ObjectKind::Gateway).cloned().collect();
+        self.dirty.extend(gateways);
+    }
+
     /// Provides a Secret or a ConfigMap for which [`Self::compile_gateways`] has asked.
     pub(crate) fn load(&mut self, input: Input, object: Option<&Object>) {
         self.sources.load(input, object);

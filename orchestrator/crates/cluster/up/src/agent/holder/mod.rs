@@ -23,12 +23,13 @@ use crate::disk_guard::DiskGuard;
 use api::kinds::LEASE;
 use api::lifecycle::Subresource;
 use api::user::Actor;
-use api::{Key, Object, Status};
+use api::{Ips, Key, Object, Status};
 use base::backoff::{Backoff, jitter};
 use component_client::Client;
 use controller_runtime::view::Lease;
 use controller_runtime::{Backend, Cache, Context};
 use flags::config::Config;
+use host::watch::moved_from;
 use join::{Duplicate, Role};
 
 const ANNOTATION: &str = "orchestrator.local/holder";
@@ -44,28 +45,49 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Claim {
     lease: Key,
     claimant: Claimant,
+    /// The claimant's id, for the disk's guard.
+    id: watch::Sender<String>,
+    node_ip: watch::Receiver<Ips>,
     disk: DiskGuard,
     is_held: watch::Sender<bool>,
 }
 
 impl Claim {
-    /// The claim in `slot`, or a new one at a new address: a clone may have got the memory too.
+    /// The claim for a run of the components. It goes on with that in `slot`, if there is one.
     pub(super) fn at<'a>(
         slot: &'a mut Option<Self>,
         config: &Config,
-        address: IpAddr,
+        node_ip: watch::Receiver<Ips>,
     ) -> &'a mut Self {
-        slot.take_if(|claim| claim.claimant.machine.address != address);
-        slot.get_or_insert_with(|| Self {
+        let (claimant, is_held) = match slot.take() {
+            Some(last) => (last.claimant, last.is_held),
+            None => {
+                let address = node_ip.borrow().primary();
+                (new_claimant(disk(&config.data_dir), address), watch::Sender::new(false))
+            }
+        };
+        let claim = slot.insert(Self {
             lease: Key::namespaced(api::NODE_LEASE_NAMESPACE, &config.node_name),
-            claimant: Claimant {
-                id: uuid::Uuid::new_v4().to_string(),
-                machine: Machine { disk: disk(&config.data_dir), address, mac: mac(address) },
-                since: None,
-            },
-            disk: DiskGuard::new(config, address),
-            is_held: watch::Sender::new(false),
-        })
+            id: watch::Sender::new(claimant.id.clone()),
+            claimant,
+            disk: DiskGuard::new(config, node_ip.clone()),
+            node_ip,
+            is_held,
+        });
+        claim.follow_address();
+        claim
+    }
+
+    /// Begins anew if the node has moved: a clone may have got the memory too. Returns whether it has.
+    fn follow_address(&mut self) -> bool {
+        let address = self.node_ip.borrow().primary();
+        if address == self.claimant.machine.address {
+            return false;
+        }
+        self.is_held.send_replace(false);
+        self.claimant = new_claimant(self.claimant.machine.disk.clone(), address);
+        self.id.send_replace(self.claimant.id.clone());
+        true
     }
 
     /// The client for the components: it works only while this process is the node.
@@ -75,9 +97,12 @@ impl Claim {
 
     /// Advances the disk's generation while this process is the node. `context` is the components'.
     pub(super) fn start_disk_guard(&self, stages: &Stages, context: &Context) {
-        let id = self.claimant.id.clone();
+        let id = self.id.subscribe();
         let is_holder = move |lease: &Object| {
-            lease.annotation(ANNOTATION).and_then(parse).is_some_and(|record| record.id == id)
+            lease
+                .annotation(ANNOTATION)
+                .and_then(parse)
+                .is_some_and(|record| record.id == *id.borrow())
         };
         self.disk.clone().start(stages, context.backend(), Box::new(is_holder));
     }
@@ -91,6 +116,9 @@ impl Claim {
         let mut patience = ANSWER_TIMEOUT;
         let mut asked: Option<Instant> = None;
         loop {
+            if self.follow_address() {
+                asked = None;
+            }
             let has_waited = asked.is_some_and(|asked| asked.elapsed() >= patience);
             let Ok(lease) = backend.find(&LEASE, &self.lease).await else {
                 patience = RECONNECT_TIMEOUT;
@@ -112,7 +140,10 @@ impl Claim {
             }
             sleep(jitter(PAUSE)).await;
             while leases.get(&self.lease).is_none_or(|lease| self.is_in(&lease)) && self.is_held() {
-                changed.notified().await;
+                tokio::select! {
+                    () = changed.notified() => {}
+                    () = moved_from(self.claimant.machine.address, &mut self.node_ip) => break,
+                }
             }
         }
     }
@@ -166,6 +197,11 @@ impl Claim {
         let record = lease.meta.annotations.get(ANNOTATION).and_then(|text| parse(text));
         record.is_some_and(|record| record.id == self.claimant.id)
     }
+}
+
+fn new_claimant(disk: String, address: IpAddr) -> Claimant {
+    let machine = Machine { disk, address, mac: mac(address) };
+    Claimant { id: uuid::Uuid::new_v4().to_string(), machine, since: None }
 }
 
 fn parse(annotation: &str) -> Option<Record> {
