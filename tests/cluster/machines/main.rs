@@ -1,5 +1,6 @@
 //! A cluster of many machines.
 
+mod addresses;
 mod certificates;
 mod cni_chain;
 mod data_life;

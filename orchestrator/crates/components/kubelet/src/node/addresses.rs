@@ -95,9 +95,28 @@ impl OwnAddresses {
 
 #[cfg(test)]
 mod tests {
-    use controller_runtime::exposure::addresses_of;
+    use controller_runtime::exposure::{addresses_of, external_addresses_of, public_addresses_of};
 
     use super::*;
+
+    #[test]
+    fn only_an_external_address_that_accepts_connections_is_public() {
+        let addresses: Ips = "198.51.100.10".parse().unwrap();
+        let view = |node: &Object| serde_json::from_value(node.as_value().clone()).unwrap();
+        let mut node = Object::from_value(json!({"metadata": {"name": "n1"}})).unwrap();
+        for is_public in [Some(true), Some(false), None] {
+            let external = is_public.map(|is_public| ExternalIps { addresses, is_public });
+            let own = OwnAddresses { internal: "10.0.0.5".parse().unwrap(), external };
+            assert!(!own.are_current(&view(&node)));
+
+            own.annotate(&mut node);
+            own.report(&mut node);
+            let node = view(&node);
+            assert!(own.are_current(&node));
+            assert_eq!(external_addresses_of(&node), is_public.and(Some(addresses)));
+            assert_eq!(public_addresses_of(&node).is_some(), is_public == Some(true));
+        }
+    }
 
     #[test]
     fn a_clouds_addresses_stay_until_the_machine_moves() {
