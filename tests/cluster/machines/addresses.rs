@@ -3,11 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tests::machines::{Kubectl, Machine};
 use tests::pod::Pod;
 use tests::process::eventually;
-use tests::world::{assert_has, text};
+use tests::world::text;
 
 use crate::site::{DUAL_STACK, Site, api_url, ipv6_of, ipv6_on_link, join};
 
@@ -59,6 +59,13 @@ fn a_node_and_a_masters_second_family_move_without_a_restart() {
     near.reaches(&far, "at first");
     let connections = near.connect(&far).expect("the pods reach each other");
 
+    let mut probed = Pod::manifest("probed", node);
+    probed["spec"]["hostNetwork"] = true.into();
+    probed["spec"]["containers"][0]["readinessProbe"] =
+        json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1, "failureThreshold": 1});
+    cluster.apply(&probed.to_string());
+    shows(cluster, "pod probed", ".status.containerStatuses[0].ready", "true");
+
     let node_ipv6 = ipv6_of(node);
     node.change_address(site.host.spare_address(210));
     let both = format!("{} {node_ipv6}", node.address());
@@ -75,6 +82,9 @@ fn a_node_and_a_masters_second_family_move_without_a_restart() {
         let curl = master.command("curl").args(["-sv", "--cacert"]).arg(ca).arg(url).output();
         text(&curl.expect("curl runs")).contains("SSL certificate verify ok").then_some(())
     });
+
+    shows(cluster, "pod probed", ".status.podIP", &node.address().to_string());
+    shows(cluster, "pod probed", ".status.containerStatuses[0].ready", "true");
 
     cluster.apply(GATEWAY);
     let old = gateway_socket(cluster, ipv6_of(master));
@@ -128,10 +138,8 @@ fn translated_machines_learn_their_external_addresses() {
     translate(router, master, home);
     let flags = ["--tls-san=198.51.100.10"];
     let cluster = &site.found(master, master.address().into(), &flags);
-    assert_has(
-        &text(&master.orchestrator(&["token", "create"])),
-        "--join https://198.51.100.10:6443",
-    );
+    let hint = text(&master.orchestrator(&["token", "create"]));
+    assert!(hint.contains("--join https://198.51.100.10:6443"), "{hint}");
 
     join(home, master, [198, 51, 100, 10].into(), &[]);
     has_addresses(cluster, "m1", "ExternalIP", "198.51.100.10");
@@ -148,7 +156,7 @@ fn translated_machines_learn_their_external_addresses() {
     eventually("the home has forgotten the master's private address", || {
         let saved = std::fs::read(home.data_dir().join("membership.json")).ok()?;
         let saved: Value = serde_json::from_slice(&saved).ok()?;
-        (saved["masters"] == serde_json::json!(["198.51.100.10:6443"])).then_some(())
+        (saved["masters"] == json!(["198.51.100.10:6443"])).then_some(())
     });
     let sent = || router.sh("nft list chain ip router private");
     let before = sent();

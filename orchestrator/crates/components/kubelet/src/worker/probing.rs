@@ -1,6 +1,7 @@
 //! The probe manager of one pod: a task per probe of each running container, and their results.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,6 +93,8 @@ impl<'a> ProbeContext<'a> {
 pub(super) struct Probes {
     tasks: JoinSet<()>,
     containers: BTreeMap<String, ContainerProbes>,
+    /// The address that the tasks probe. In the host's network it changes with the node's.
+    address: Option<IpAddr>,
     sender: mpsc::Sender<ProbeUpdate>,
     updates: mpsc::Receiver<ProbeUpdate>,
 }
@@ -101,7 +104,7 @@ struct ContainerProbes {
     tasks: BTreeMap<ProbeType, AbortHandle>,
     ready: bool,
     started: bool,
-    /// An earlier kubelet has probed this container.
+    /// This container was probed before: by an earlier kubelet, or at another address.
     resumed: bool,
     unhealthy: Option<Unhealthy>,
 }
@@ -109,13 +112,15 @@ struct ContainerProbes {
 impl Default for Probes {
     fn default() -> Self {
         let (sender, updates) = mpsc::channel(UPDATES_MAX);
-        Self { tasks: JoinSet::new(), containers: BTreeMap::new(), sender, updates }
+        Self { tasks: JoinSet::new(), containers: BTreeMap::new(), address: None, sender, updates }
     }
 }
 
 impl Probes {
     /// Starts the probes that running containers need now, and stops all others.
     pub(super) fn follow(&mut self, context: &ProbeContext<'_>) {
+        let address = context.sandbox.pod_ip(context.pod).map(|addresses| addresses.primary());
+        let has_moved = std::mem::replace(&mut self.address, address) != address;
         let running = context.running();
         self.containers.retain(|id, probes| {
             let keep = running.contains_key(id);
@@ -130,17 +135,17 @@ impl Probes {
                 let container_id = context.pod.reported_container_id(context.status, id);
                 ContainerProbes::new(container, context.status, &container_id)
             });
+            probes.resumed |= has_moved && !probes.tasks.is_empty();
             let active = probes.active(container, context.stopping);
             probes.tasks.retain(|probe_type, task| {
-                let keep = active.contains(probe_type);
+                let keep = active.contains(probe_type) && !has_moved;
                 if !keep {
                     task.abort();
                 }
                 keep
             });
 
-            let Some(addresses) = context.sandbox.pod_ip(context.pod) else { continue };
-            let address = addresses.primary();
+            let Some(address) = address else { continue };
             for probe_type in active {
                 if probes.tasks.contains_key(&probe_type) {
                     continue;
