@@ -300,10 +300,10 @@ ALL = (
         "wireguard",
         "nodes behind NAT: a new address, restarts, a removed node, a closed port, an outage",
         paths=(
-            *crates("node/pod-network/src/mesh/", "components/proxy/src/to_ingress.rs"),
+            *crates("node/pod-network/src/mesh/", "components/proxy/src/to_"),
             *crates("clients/controller-runtime/src/checkpoint/"),
             "tests/cluster/machines/outage.rs",
-            "tests/cluster/machines/wireguard.rs",
+            "tests/cluster/machines/wireguard",
         ),
         minutes=4.5,
     ),

@@ -461,7 +461,8 @@ fn a_further_service_cidr_extends_a_full_range() {
     assert_error(&refusal.expect("a /28 has no room for 16 Services"), "full");
 
     let file = site.host.dir().join("overlapping.json");
-    for range in ["fd00:10:244::/112".to_owned(), format!("{}/32", node.address())] {
+    let of_node = format!("{}/32", node.address());
+    for range in ["fd00:10:244::/112", &of_node, "127.1.0.0/16", "169.254.0.0/24", "fe80::/112"] {
         let object = manifest("ServiceCIDR", "overlapping", &json!({"cidrs": [range]}));
         std::fs::write(&file, object).expect("the folder is ours");
         assert_error(&cluster.try_kubectl(&format!("create -f {}", file.display())), "overlaps");

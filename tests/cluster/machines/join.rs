@@ -258,7 +258,17 @@ fn a_node_attracts_no_traffic_of_others(cluster: &Machines) {
     ] {
         node.may_not("PATCH", status, &address(ip), says);
     }
+
+    // A NAT's address may be any machine's, as long as the node is not looked for there.
+    let mut behind_nat = address("192.0.2.10");
+    let listed = behind_nat["status"]["addresses"].as_array_mut().expect("a list");
+    listed.push(json!({"type": "ExternalIP", "address": "192.0.2.9"}));
+    node.may("PATCH", status, &behind_nat);
+    let provided = json!({"alpha.kubernetes.io/provided-node-ip": "192.0.2.9"});
+    let moved = json!({"metadata": {"annotations": provided}});
+    node.may_not("PATCH", "/api/v1/nodes/node-1", &moved, "has it");
     cluster.kubectl("delete node fake");
+
     let unregistered = json!({"status": {"nodeInfo": {"kubeletVersion": ""}}});
     node.may_not("PATCH", status, &unregistered, "kubeletVersion");
     let hostname = json!({"metadata": {"labels": {"kubernetes.io/hostname": "master-1"}}});

@@ -9,6 +9,8 @@
 //! The nodes use the kernel's WireGuard if it has one, and `wireguard-go` otherwise.
 //! `tests/suites/kernel-wireguard` boots a kernel that has it.
 
+mod link;
+
 use std::io::{Write as _, read_to_string};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
