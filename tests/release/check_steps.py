@@ -16,7 +16,7 @@ from pathlib import Path
 import check_verdicts as verdicts
 
 TOP = Path(__file__).resolve().parents[2]
-PREVIOUS_RELEASE = "0f31db0d"
+PREVIOUS_RELEASE = "2d10331f"
 
 # This spec expects a message of BusyBox's shell, and the test image's `sh` is bash.
 READ_ONLY_ROOT = (
@@ -144,6 +144,13 @@ FURTHER_STEPS = (
         f"a rolling upgrade under load, from {PREVIOUS_RELEASE} or --old",
         f'{BUILD_JEPSEN} {BUILD_OLD} "$BIN/jepsen" upgrade "$OLD"',
         verdicts.upgrade,
+    ),
+    Step(
+        "upgrade-sites",
+        f"a rolling upgrade with WireGuard drops no connection, from {PREVIOUS_RELEASE} or --old",
+        f'{BUILD_OLD} SITES_OLD_BINARY=$OLD tests/run --binaries "$BIN" '
+        "a_rolling_upgrade_drops_no_connection -- --ignored",
+        verdicts.tests_run,
     ),
     Step(
         "cargo-install",

@@ -298,7 +298,7 @@ ALL = (
     ),
     Suite(
         "wireguard",
-        "nodes behind NAT: a new address, restarts, a removed node, a closed port, an outage",
+        "WireGuard: a change from vxlan, a removed node, a closed port, a restore, an outage",
         paths=(
             *crates("node/pod-network/src/mesh/", "components/proxy/src/to_"),
             *crates("clients/controller-runtime/src/checkpoint/"),
@@ -306,6 +306,22 @@ ALL = (
             "tests/cluster/machines/wireguard",
         ),
         minutes=4.5,
+    ),
+    Suite(
+        "sites",
+        "rented masters and machines at home: 24 more seeds of new addresses, outages and restarts",
+        paths=(
+            *crates(
+                "node/pod-network/src/mesh/",
+                "components/kubelet/src/peers",
+                "components/proxy/src/to_ingress.rs",
+                "clients/controller-runtime/src/exposure.rs",
+                "cluster/host/src/addresses.rs",
+                "cluster/up/src/agent/",
+            ),
+            "tests/cluster/machines/sites/",
+        ),
+        minutes=7,
     ),
     Suite(
         "volumes",

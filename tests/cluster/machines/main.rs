@@ -1,6 +1,7 @@
 //! A cluster of many machines.
 
 mod addresses;
+mod capture;
 mod certificates;
 mod cni_chain;
 mod data_life;
@@ -18,8 +19,10 @@ mod members;
 mod node;
 mod outage;
 mod pod_network;
+mod seeds;
 mod services;
 mod site;
+mod sites;
 mod tunnel;
 mod upgrade;
 mod volumes;

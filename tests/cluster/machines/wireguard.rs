@@ -13,7 +13,6 @@ mod link;
 
 use std::io::{Write as _, read_to_string};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -21,51 +20,17 @@ use serde_json::{Value, json};
 use tests::kubectl::Kubectl;
 use tests::machines::Machine;
 use tests::pod::{PAYLOAD, Pod};
-use tests::process::{Process, eventually, eventually_within};
+use tests::process::{eventually, eventually_within};
 use tests::sockets::{Connection, Namespace};
 use tests::world::{assert_error, run, text};
 
-use crate::site::{DUAL_STACK, IPV6_ALONE, Site, calls_by_name, ipv6_of, join};
+use crate::capture::Capture;
+use crate::site::{DUAL_STACK, IPV6_ALONE, Site, ipv6_of, join};
 
 const WIREGUARD: &str = "--pod-network=wireguard";
 const PROGRAMS: [&str; 3] = ["wireguard-go", "wg", "tcpdump"];
 /// Several keep-alives, which come every 25 s, and the 75 s after which a silent node is named.
 const PATIENCE: Duration = Duration::from_secs(120);
-
-/// tcpdump on the public link.
-struct Capture {
-    process: Process,
-    file: PathBuf,
-}
-
-impl Capture {
-    fn start(site: &Site) -> Self {
-        let file = site.host.dir().join("link.pcap");
-        let mut tcpdump = site.host.world.command("tcpdump");
-        tcpdump.args("-i any -s 256 -B 16384 -U --immediate-mode -Z root -w".split(' ')).arg(&file);
-        let mut process = Process::start(&mut tcpdump, &file.with_extension("log"));
-        process.wait_for("listening on", 0);
-        Self { process, file }
-    }
-
-    fn contains(&self, text: &str) -> bool {
-        let packets = std::fs::read(&self.file).expect("tcpdump has made it");
-        packets.windows(text.len()).any(|bytes| bytes == text.as_bytes())
-    }
-
-    /// A last datagram between two machines shows that the capture sees clear text, and is complete.
-    fn shows_no_payload(mut self, from: &Machine, to: &Machine) {
-        const CONTROL: &str = "a host's clear text";
-        let socket = from.network().within(|| UdpSocket::bind("0.0.0.0:0")).expect("a port");
-        socket.send_to(CONTROL.as_bytes(), (to.address(), 9)).expect("they share a link");
-        eventually("the capture shows clear text", || self.contains(CONTROL).then_some(()));
-
-        self.process.stop();
-        let summary = self.process.output();
-        assert!(summary.contains("\n0 packets dropped by kernel"), "{summary}");
-        assert!(!self.contains(PAYLOAD), "a pod's payload has crossed the link in clear text");
-    }
-}
 
 /// The name of the machine's WireGuard link. The machines share `/run/wireguard`, so `wg` would
 /// list the links of all.
@@ -163,7 +128,7 @@ fn call_through_the_proxy(cluster: &Kubectl, node: &Machine, address: IpAddr, po
 fn traffic_between_pods_is_encrypted_or_dropped() {
     let Some(site) = Site::new("wireguard::traffic_between_pods", &PROGRAMS) else { return };
     let [master, node] = &["m1", "n1"].map(|name| site.host.add(name));
-    let capture = Capture::start(&site);
+    let mut capture = Capture::start(&site.host.world, site.host.dir());
     let cluster = &site.found(master, master.address().into(), &[WIREGUARD]);
     join(node, master, master.address().into(), &[]);
 
@@ -177,7 +142,7 @@ fn traffic_between_pods_is_encrypted_or_dropped() {
 
     node.sh(&format!("ip link delete {}", link(node)));
     send_datagrams(&pods[1], &pods[0]);
-    capture.shows_no_payload(node, master);
+    capture.shows_no_payload(&node.network(), master.address());
 }
 
 #[test]
@@ -247,11 +212,11 @@ impl Home {
 
 #[test]
 #[ignore = "suite wireguard"]
-fn a_public_master_connects_nodes_behind_separate_nats() {
-    let Some(site) = Site::new("wireguard::a_public_master_connects", &PROGRAMS) else { return };
+fn a_removed_node_loses_access_to_the_relay() {
+    let Some(site) = Site::new("wireguard::a_removed_node", &PROGRAMS) else { return };
     let master = &site.host.add("m1");
     let [first, second] = &[1, 2].map(|nth| Home::new(&site, nth));
-    let capture = Capture::start(&site);
+    let mut capture = Capture::start(&site.host.world, site.host.dir());
 
     let flags = [WIREGUARD, DUAL_STACK[0], DUAL_STACK[1]];
     let cluster = &site.found(master, master.address().into(), &flags);
@@ -261,43 +226,14 @@ fn a_public_master_connects_nodes_behind_separate_nats() {
     let machines = [master, &first.node, &second.node];
     let pods = machines.map(|machine| Pod::start(cluster, machine.name(), machine));
 
-    let connections = connect_all(&pods, "across NAT");
-    cluster.kubectl("expose pod home-2 --name=web --port=80 --target-port=8080");
-    calls_by_name(cluster, "home-1", "web");
+    connect_all(&pods, "across NAT");
 
-    for machine in machines {
-        traffic_flows_while_up_restarts(machine, &connections);
-    }
-
-    first.router.change_address(site.host.spare_address(200));
-    connect_all(&pods, "after a NAT has changed its address");
-    exchange_on_all(&connections, "after a NAT has changed its address");
-    assert!(wg_show(master, "endpoints").contains(&format!("{}:", first.router.address())));
-
-    a_removed_node_loses_access(machines, &pods);
-    capture.shows_no_payload(&first.node, master);
-}
-
-fn traffic_flows_while_up_restarts(machine: &Machine, connections: &[Connection]) {
-    let when = format!("while `up` restarts on {}", machine.name());
-    machine.terminate();
-    exchange_on_all(connections, &when);
-
-    std::thread::scope(|scope| {
-        let start = scope.spawn(|| {
-            machine.start(&[]);
-            // The node may configure its peers only after it is ready.
-            std::thread::sleep(Duration::from_secs(3));
-        });
-        while !start.is_finished() {
-            exchange_on_all(connections, &when);
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    });
+    remove_node(machines, &pods);
+    capture.shows_no_payload(&first.node.network(), master.address());
 }
 
 /// The node's `up` is killed first, so that it keeps its key, its link and its pod.
-fn a_removed_node_loses_access([master, staying, removed]: [&Machine; 3], pods: &[Pod; 3]) {
+fn remove_node([master, staying, removed]: [&Machine; 3], pods: &[Pod; 3]) {
     let key = wg_show(removed, "public-key");
     removed.kill();
     run(&mut master.orchestrator_command(&["node", "remove", removed.name(), "--force"]));
@@ -327,7 +263,7 @@ fn status_names_a_peer_without_a_handshake_and_the_port() {
     let Home { router, node } = &Home::new(&site, 1);
     router.sh("nft 'table ip closed { chain passing {
         type filter hook forward priority 0; udp dport 51820 drop; }; }'");
-    let capture = Capture::start(&site);
+    let mut capture = Capture::start(&site.host.world, site.host.dir());
 
     let cluster = &site.found(master, master.address().into(), &[WIREGUARD]);
     join(node, master, master.address().into(), &[]);
@@ -347,7 +283,7 @@ fn status_names_a_peer_without_a_handshake_and_the_port() {
     router.sh("nft delete table ip closed");
     connect_all(&pods, "once the port is open");
     eventually("`status` misses no handshake", || (!status().contains("handshake")).then_some(()));
-    capture.shows_no_payload(node, master);
+    capture.shows_no_payload(&node.network(), master.address());
 }
 
 #[test]

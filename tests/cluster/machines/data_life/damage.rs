@@ -8,8 +8,9 @@ use jiff::Timestamp;
 
 use super::driver::Driver;
 use super::generator::{Harm, Part};
-use super::lab::{last_line, patiently};
+use super::lab::last_line;
 use super::model::Claim;
+use crate::seeds::patiently;
 
 /// The time that `status` has to learn what `volume verify` has found.
 const NOTICE: Duration = Duration::from_secs(5);

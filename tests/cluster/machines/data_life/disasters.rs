@@ -11,10 +11,11 @@ use serde_json::json;
 use super::driver::Driver;
 use super::files::{self, Location};
 use super::generator::{Copying, Disaster, Style};
-use super::lab::{Machine, Storage, last_line, patiently};
+use super::lab::{Machine, Storage, last_line};
 use super::model::{Claim, DATABASE, EMPTY, Stamps};
 use super::output::{LAG, Status};
 use super::volumes::{claim_yaml, read_marker, set_marker};
+use crate::seeds::patiently;
 
 /// Longer than `status` needs to notice a broken bucket.
 const OUTAGE: Duration = Duration::from_secs(20);

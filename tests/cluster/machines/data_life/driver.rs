@@ -14,11 +14,12 @@ use tests::s3;
 
 use super::files::Location;
 use super::generator::{Flags, Plan, Settings, Shape, Step, Style};
-use super::lab::{Lab, Machine, Storage, last_line, patiently};
+use super::lab::{Lab, Machine, Storage, last_line};
 use super::ledger::Ledger;
 use super::model::{Claim, Model, Stamp};
 use super::moments::Former;
 use super::output::Status;
+use crate::seeds::patiently;
 
 /// How long libfaketime may take to notice another offset.
 const CLOCK_CACHE: Duration = Duration::from_millis(2100);

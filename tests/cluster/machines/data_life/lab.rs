@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::sys::signal::Signal;
@@ -23,24 +22,7 @@ use tests::process::Process;
 use tests::world::{World, run, text};
 use tests::{s3, tools};
 
-/// For any command or condition, on a machine that many seeds keep busy.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// How many lines of the journal a failure prints, besides the steps.
-const JOURNAL_TAIL: usize = 50;
-
-/// Waits for a condition, with pauses that grow, since a look may start a process.
-pub(super) fn patiently<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
-    let start = Instant::now();
-    loop {
-        let is_last = start.elapsed() > PATIENCE;
-        let value = condition();
-        if value.is_some() || is_last {
-            return value;
-        }
-        let pause = start.elapsed() / 2;
-        std::thread::sleep(pause.clamp(Duration::from_millis(150), Duration::from_secs(4)));
-    }
-}
+use crate::seeds::{Journal, PATIENCE, patiently};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Storage {
@@ -58,7 +40,7 @@ pub(super) struct Lab {
     world: World,
     dir: TempDir,
     machine_count: Cell<u8>,
-    journal: RefCell<String>,
+    journal: Journal,
     counts: RefCell<BTreeMap<String, usize>>,
 }
 
@@ -73,7 +55,7 @@ impl Lab {
             world: World::new(&name),
             dir: TempDir::with_prefix(format!("{name}-")).expect("a temporary folder can be made"),
             machine_count: Cell::new(0),
-            journal: RefCell::default(),
+            journal: Journal::default(),
             counts: RefCell::default(),
         }
     }
@@ -197,9 +179,7 @@ impl Lab {
 
     /// Adds to the journal.
     pub(super) fn note(&self, text: &str) {
-        let time = jiff::Timestamp::now().strftime("%T%.3f");
-        let text = text.trim_end().replace('\n', "\n    ");
-        self.journal.borrow_mut().push_str(&format!("{time} {text}\n"));
+        self.journal.note(text);
     }
 
     /// Counts an event for the summary of the run.
@@ -213,15 +193,9 @@ impl Lab {
 
     /// Leaves the journal, the logs and the bucket on the disk. Returns the steps and the last outputs.
     pub(super) fn keep_evidence(&mut self) -> String {
-        let journal = self.journal.take();
-        fs::write(self.dir.path().join("journal"), &journal).expect("the folder is ours");
         self.dir.disable_cleanup(true);
-
-        let mut lines = Vec::from_iter(journal.lines());
-        let tail = lines.split_off(lines.len().saturating_sub(JOURNAL_TAIL));
-        lines.retain(|line| line.contains(" == "));
-        lines.extend(tail);
-        format!("{}\nJournal, logs and bucket are in {:?}.", lines.join("\n"), self.dir.path())
+        let steps = self.journal.save_in(self.dir.path());
+        format!("{steps}\nJournal, logs and bucket are in {:?}.", self.dir.path())
     }
 }
 

@@ -7,9 +7,10 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::driver::Driver;
-use super::lab::{Machine, last_line, patiently};
+use super::lab::{Machine, last_line};
 use super::model::Claim;
 use super::volumes::claim_yaml;
+use crate::seeds::patiently;
 
 const LOG: Claim = Claim { namespace: "bank", name: "log" };
 const TABLE: Claim = Claim { namespace: "bank", name: "table" };

@@ -27,23 +27,21 @@ mod upgrade;
 mod volumes;
 
 use std::collections::BTreeMap;
+use std::env;
 use std::ops::Range;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
-use std::{env, thread};
 
 use tests::tools;
 
+use crate::seeds;
 use driver::Driver;
 use generator::Plan;
 use lab::{Lab, Storage};
 
+const VARIABLES: &str = "DATA_LIFE";
 /// Seeds mostly wait, so several share a core.
 const JOBS: usize = 8;
-/// Between the starts of two jobs, since a seed needs the most CPU at its beginning.
-const STAGGER: Duration = Duration::from_secs(1);
 
 #[test]
 fn a_few_seeds() {
@@ -65,19 +63,14 @@ fn many_seeds_with_s3() {
 #[test]
 #[ignore = "prints the steps of DATA_LIFE_SEEDS, to choose among them"]
 fn print_plans() {
-    for seed in parse_seeds(&env::var("DATA_LIFE_SEEDS").expect("DATA_LIFE_SEEDS is set")) {
+    for seed in seeds::chosen(VARIABLES, 0..70) {
         let Plan { shape, settings, steps } = Plan::draw(seed);
         eprintln!("seed {seed}: {shape:?}, {settings:?}, {steps:?}");
     }
 }
 
-/// The results of the seeds that have ended.
-#[derive(Default)]
-struct Tally {
-    counts: BTreeMap<String, usize>,
-    /// The first line of each failure, by seed.
-    failures: BTreeMap<u64, String>,
-}
+/// How often each thing has happened, over all seeds.
+type Counts = Mutex<BTreeMap<String, usize>>;
 
 fn run_seeds(test: &str, default_seeds: Range<u64>, storage: Storage) {
     if !tests::root(test) {
@@ -93,28 +86,15 @@ fn run_seeds(test: &str, default_seeds: Range<u64>, storage: Storage) {
         return tests::skip(test, "needs SeaweedFS");
     }
 
-    let seeds = env::var("DATA_LIFE_SEEDS")
-        .map_or_else(|_| default_seeds.collect(), |text| parse_seeds(&text));
-    let jobs = env::var("DATA_LIFE_JOBS").map_or(JOBS, |text| text.parse().expect("a number"));
     let program = program();
-    let queue = Mutex::new(seeds.iter());
-    let next_seed = || queue.lock().expect("no panic").next();
-    let tally = Mutex::new(Tally::default());
-    thread::scope(|scope| {
-        for _ in 0..jobs.min(seeds.len()) {
-            scope.spawn(|| {
-                while let Some(seed) = next_seed() {
-                    run_seed(*seed, &program, storage, &tally);
-                }
-            });
-            thread::sleep(STAGGER);
-        }
+    let counts = Counts::default();
+    let outcome = seeds::run(VARIABLES, default_seeds, JOBS, |seed| {
+        run_seed(seed, &program, storage, &counts)
     });
 
-    let Tally { counts, failures } = tally.into_inner().expect("no panic");
+    let counts = counts.into_inner().expect("no panic");
     counts.iter().for_each(|(what, count)| eprintln!("{count:>7}  {what}"));
-    failures.iter().for_each(|(seed, failure)| eprintln!("seed {seed}: {failure}"));
-    assert!(failures.is_empty(), "{} of {} seeds have failed", failures.len(), seeds.len());
+    outcome.assert_success();
     assert!(counts.keys().any(|what| what.starts_with("compared")), "no restore was compared");
 }
 
@@ -124,35 +104,16 @@ fn program() -> PathBuf {
     Path::new(&path).canonicalize().expect("DATA_LIFE_BINARY names a file")
 }
 
-/// Reads a list such as `7,20..30`.
-fn parse_seeds(text: &str) -> Vec<u64> {
-    let number = |text: &str| text.parse::<u64>().expect("seeds are written as 7,20..30");
-    let ranges = text.split(',').map(|part| match part.split_once("..") {
-        Some((start, end)) => number(start)..number(end),
-        None => number(part)..number(part) + 1,
-    });
-    ranges.flatten().collect()
-}
-
-fn run_seed(seed: u64, program: &Path, storage: Storage, tally: &Mutex<Tally>) {
-    let start = Instant::now();
+fn run_seed(seed: u64, program: &Path, storage: Storage, counts: &Counts) -> Result<(), String> {
     let plan = Plan::draw(seed);
     let mut lab = Lab::new(&seed.to_string(), program, storage);
-    let outcome = catch_unwind(AssertUnwindSafe(|| {
+    let outcome = seeds::catch(|| {
         lab.start(plan.steps_the_clock());
         Driver::run(&lab, &plan);
-    }));
+    });
 
-    let mut tally = tally.lock().expect("no panic");
     for (what, count) in lab.take_counts() {
-        *tally.counts.entry(what).or_default() += count;
+        *counts.lock().expect("no panic").entry(what).or_default() += count;
     }
-    let Err(panic) = outcome else {
-        return eprintln!("seed {seed} has passed in {:.0?}", start.elapsed());
-    };
-
-    let message = panic.downcast_ref::<String>().map(String::as_str);
-    let message = message.or_else(|| panic.downcast_ref().copied()).unwrap_or("a panic");
-    eprintln!("seed {seed} has FAILED: {message}\n{}", lab.keep_evidence());
-    tally.failures.insert(seed, message.lines().next().unwrap_or_default().to_owned());
+    outcome.map_err(|failure| format!("{failure}\n{}", lab.keep_evidence()))
 }

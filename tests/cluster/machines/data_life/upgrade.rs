@@ -28,10 +28,11 @@ use tests::world::run;
 
 use super::disasters::{start_pod, stop_pod};
 use super::files::{self, Location};
-use super::lab::{Lab, Machine, Storage, patiently};
+use super::lab::{Lab, Machine, Storage};
 use super::model::{Claim, DATABASE, Stamp, WIKI};
 use super::output::{LAG, rows, word_after};
 use super::volumes::{claim_yaml, read_marker, set_marker};
+use crate::seeds::patiently;
 
 const RELEASE_0_2: &str = "release-0.2.0.tar.gz";
 const SETS: &str = "sets.tar.gz";

@@ -9,8 +9,9 @@ use nix::sys::signal::Signal;
 use super::driver::Driver;
 use super::files::{self, Location};
 use super::generator::Undo;
-use super::lab::{Machine, last_line, patiently};
+use super::lab::{Machine, last_line};
 use super::model::{Claim, DATABASE, EMPTY, Stamp, Stamps};
+use crate::seeds::patiently;
 
 pub(super) fn namespace_yaml(name: &str) -> String {
     format!("---\n{{apiVersion: v1, kind: Namespace, metadata: {{name: {name}}}}}\n")
