@@ -6,6 +6,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use object_model::ip::is_public;
 use object_model::{HasFamily as _, IpRange, Ips};
 
 use super::relays::Member;
@@ -42,9 +43,9 @@ impl Candidates {
             }
 
             let is_near = site.networks.iter().any(|network| network.contains(address));
-            if is_near || !is_private(address) {
+            if is_near || is_public(address) {
                 candidates.add(address);
-            } else if source.is_some_and(is_private) {
+            } else if source.is_some_and(|own| !is_public(own)) {
                 let external = |member: &Member| member.external?.get(address.family());
                 if external(own) == external(peer) {
                     candidates.add(address);
@@ -115,15 +116,6 @@ fn in_rotation<T>(mut items: impl Iterator<Item = T> + Clone, turn: usize) -> Op
 
 fn has(addresses: Option<Ips>, address: IpAddr) -> bool {
     addresses.is_some_and(|addresses| addresses.get(address.family()) == Some(address))
-}
-
-/// Whether other sites may use the same address.
-fn is_private(address: IpAddr) -> bool {
-    match address {
-        // Providers number their own NATs from 100.64.0.0/10 (RFC 6598).
-        IpAddr::V4(ip) => ip.is_private() || matches!(ip.octets(), [100, 64..128, ..]),
-        IpAddr::V6(ip) => ip.is_unique_local(),
-    }
 }
 
 #[cfg(test)]
