@@ -33,6 +33,8 @@ use pod_network::{
 const CONFIRM_RETRY: Duration = Duration::from_secs(2);
 /// Follows each write of the announcement, which a clone of this machine may undo every time.
 const ANNOUNCE_PAUSE: Duration = Duration::from_secs(1);
+/// A write that waited out an outage of the line would report it just after its end.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the names of the API servers are resolved, since their addresses may change.
 const RESOLVE_PERIOD: Duration = Duration::from_secs(60);
 const VXLAN: &str = "vxlan";
@@ -402,7 +404,9 @@ async fn report(shared: &Shared, kind: &'static str, options: &MeshOptions, peer
             set_condition(node, Condition { kind, status, reason, message }, api.now());
             Ok(())
         };
-        if let Err(error) = api.modify(&NODE, &key, Subresource::Status, set).await {
+        let write = timeout(REPORT_TIMEOUT, api.modify(&NODE, &key, Subresource::Status, set));
+        let Ok(outcome) = write.await else { continue };
+        if let Err(error) = outcome {
             logging::warn!(%error, message, "the node's condition cannot be written");
             continue;
         }

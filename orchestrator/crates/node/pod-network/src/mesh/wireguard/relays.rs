@@ -106,7 +106,7 @@ fn masters(wanted: &Wanted) -> impl Iterator<Item = (&str, &Member)> {
 }
 
 /// The first master by name of those that are Ready, or else of all.
-pub(super) fn first_ready(wanted: &Wanted) -> Option<&str> {
+fn first_ready(wanted: &Wanted) -> Option<&str> {
     masters(wanted).min_by_key(|(_, master)| !master.is_ready).map(|(name, _)| name)
 }
 

@@ -1,7 +1,6 @@
 //! Says why peers are out of reach by WireGuard. Pure.
 
 use super::Status;
-use super::relays::first_ready;
 use crate::mesh::probe::names;
 use crate::mesh::suspects::Fault;
 use crate::mesh::{Peer, Report, Wanted};
@@ -24,11 +23,10 @@ pub(in crate::mesh) fn report(
     };
     let lacks_handshake =
         |peer: &Peer| peer.public_key.is_some_and(|key| !status.connected.contains(&key));
-    let remedy = match first_ready(wanted) {
-        Some(relay) => format!("allow UDP port {port} from every node to {relay}, which relays"),
-        None => {
-            format!("allow UDP port {port} between the nodes, since no master's node can relay")
-        }
+    let remedy = if wanted.members.values().any(|member| member.can_relay) {
+        format!("allow UDP port {port} from every node to the masters")
+    } else {
+        format!("allow UDP port {port} between the nodes, since no master's node can relay")
     };
 
     let (reason, message) = if let Some(names) = named(&lacks_handshake) {
@@ -66,7 +64,7 @@ mod tests {
         assert_eq!(
             of(&status, Fault::Blocked).expect("a report").message,
             "no WireGuard handshake with m (192.0.2.1); if it runs and is online, allow UDP port \
-             51820 from every node to m, which relays"
+             51820 from every node to the masters"
         );
 
         status.connected.insert(key);
