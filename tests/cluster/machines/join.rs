@@ -265,8 +265,8 @@ fn a_node_attracts_no_traffic_of_others(cluster: &Machines) {
     listed.push(json!({"type": "ExternalIP", "address": "192.0.2.9"}));
     node.may("PATCH", status, &behind_nat);
     let provided = json!({"alpha.kubernetes.io/provided-node-ip": "192.0.2.9"});
-    let moved = json!({"metadata": {"annotations": provided}});
-    node.may_not("PATCH", "/api/v1/nodes/node-1", &moved, "has it");
+    behind_nat["metadata"] = json!({"annotations": provided});
+    node.may_not("PATCH", status, &behind_nat, "has it");
     cluster.kubectl("delete node fake");
 
     let unregistered = json!({"status": {"nodeInfo": {"kubeletVersion": ""}}});
