@@ -224,7 +224,9 @@ impl Lab {
         let file = self.site.host.dir().join("objects.json");
         let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
         fs::write(&file, list.to_string()).expect("the folder is ours");
-        self.succeed(&format!("apply --server-side --validate=false -f {}", file.display()));
+        // On a busy machine the masters may be electing a leader.
+        let apply = format!("apply --server-side --validate=false -f {}", file.display());
+        patiently(|| self.run_on(self.console(), &apply).ok()).expect("progress: `apply` fails");
 
         let services = patiently(|| {
             let services = self.items("services -A")?;
