@@ -105,7 +105,7 @@ fn a_node_and_a_masters_second_family_move_without_a_restart() {
 }
 
 /// Stands for both the provider's NAT, which leads 198.51.100.10 to the master, and a home's router.
-/// It counts what the home sends to the master's private address.
+/// It counts the home's TCP packets to the master's private address. vxlan goes there in any case.
 fn translate(router: &Machine, master: &Machine, home: &Machine) {
     let private = master.address();
     router.sh(&format!(
@@ -114,7 +114,9 @@ fn translate(router: &Machine, master: &Machine, home: &Machine) {
          echo 1 >/proc/sys/net/ipv4/ip_forward
          nft 'table ip router {{
              chain private {{
-                 type filter hook prerouting priority -300; iifname lan ip daddr {private} counter drop
+                 type filter hook prerouting priority -300
+                 iifname lan ip daddr {private} meta l4proto tcp counter
+                 iifname lan ip daddr {private} drop
              }}
              chain arriving {{
                  type nat hook prerouting priority -100; ip daddr 198.51.100.10 dnat to {private}
@@ -168,7 +170,7 @@ fn translated_machines_learn_their_external_addresses() {
     has_addresses(cluster, "home", "ExternalIP", "198.51.100.21");
     can_exec(cluster, "web");
     std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(sent(), before, "nothing more goes to the private address");
+    assert_eq!(sent(), before, "the node no longer dials the private address");
 
     // Without a node to tell it, a master that restarts still knows its address.
     home.kill();
