@@ -108,8 +108,8 @@ fn a_site_serves_its_pods_through_a_restart_and_a_reboot_without_its_line() {
     start_without_a_master(first);
     calls_web("after a restart");
 
-    first.power_off();
-    second.power_off();
+    first.power_off_keeping_files();
+    second.power_off_keeping_files();
     std::fs::write(checkpoint(second), outdated).expect("the folder is there");
     start_without_a_master(first);
     start_without_a_master(second);
@@ -119,7 +119,8 @@ fn a_site_serves_its_pods_through_a_restart_and_a_reboot_without_its_line() {
     assert!(!directory(before).exists() && directory(late).exists());
 
     // The first real list decides.
-    run(&mut master.orchestrator_command(&["delete", "pod", "deleted-during", "--wait=false"]));
+    let mut delete = master.orchestrator_command(&["delete", "pod", "deleted-during"]);
+    run(delete.args(["--wait=false", "--kubeconfig"]).arg(cluster.kubeconfig()));
     master.heal();
     first.wait_ready();
     inside(late, "id", "once the line is back");
