@@ -17,7 +17,8 @@
 //! | archive | has | made by |
 //! |---|---|---|
 //! | `catalog-1` | one timeline | the first build with a catalog |
-//! | `sets` | [two timelines](live_two_timelines), and what 0.4.0 adds to the format | [`record_sets`] |
+//! | `release-0.3.0` | [two timelines](live_two_timelines) | [`record_0_3_0`], with that release |
+//! | `sets` | the same, and what 0.4.0 adds to the format | [`record_sets`] |
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -35,6 +36,7 @@ use super::volumes::{claim_yaml, read_marker, set_marker};
 use crate::seeds::patiently;
 
 const RELEASE_0_2: &str = "release-0.2.0.tar.gz";
+const RELEASE_0_3: &str = "release-0.3.0.tar.gz";
 const SETS: &str = "sets.tar.gz";
 /// The file beside `shop` with a time in the first timeline.
 const MOMENT: &str = "moment";
@@ -84,6 +86,24 @@ fn an_encrypted_catalog_of_format_1_is_restored() {
 }
 
 #[test]
+fn the_backups_of_0_3_0_are_restored_and_continued() {
+    let test = "the_backups_of_0_3_0_are_restored_and_continued";
+    let Some(lab) = unpack(test, RELEASE_0_3) else { return };
+    let master = restore(&lab, &[PASSPHRASE.to_owned()], 3);
+    assert_both_hold(&master, 3);
+
+    master.succeed(&format!("rewind -n shop --to {} --volumes --yes", moment(&lab)));
+    assert_both_hold(&master, 1);
+
+    // Both releases have now written to the folder.
+    save_both(&master, 7);
+    master.succeed("snapshot save");
+    master.succeed("snapshot verify");
+    drop(master);
+    assert_both_hold(&restore(&lab, &[PASSPHRASE.to_owned()], 7), 7);
+}
+
+#[test]
 fn sets_milestones_and_a_second_repository_are_restored() {
     let test = "sets_milestones_and_a_second_repository_are_restored";
     let Some(lab) = unpack(test, SETS) else { return };
@@ -101,6 +121,17 @@ fn sets_milestones_and_a_second_repository_are_restored() {
     master.succeed("volume restore wiki -n shop --size 1Gi");
     let owner = master.succeed("get pvc wiki -n shop -o jsonpath={.metadata.labels.owner}");
     assert_eq!(owner, "shop");
+}
+
+#[test]
+#[ignore = "writes the golden archive, which must not change once its format is released"]
+fn record_0_3_0() {
+    let mut lab = Lab::new("record-0-3-0", &super::program(), Storage::Folder);
+    lab.start(false);
+    let master = live_two_timelines(&lab);
+    let is_later = master.succeed("rewind --help").contains("--volumes");
+    assert!(!is_later, "DATA_LIFE_BINARY must name release 0.3.0");
+    pack(&lab, master, RELEASE_0_3);
 }
 
 #[test]
