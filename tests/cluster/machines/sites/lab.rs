@@ -74,13 +74,13 @@ pub(super) struct Pods {
 }
 
 pub(super) struct Pod {
-    /// Of its DaemonSet and its Service.
+    /// The name of the pod's DaemonSet and Service.
     pub(super) app: String,
     pub(super) name: String,
     /// The first word of its answers.
     pub(super) host_name: String,
     pub(super) network: Namespace,
-    /// That of the primary family first.
+    /// The pod's addresses, with the primary family first.
     pub(super) addresses: Vec<IpAddr>,
 }
 

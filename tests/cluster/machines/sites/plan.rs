@@ -22,7 +22,7 @@ pub(super) struct Topology {
     pub(super) homes: [Home; 2],
 }
 
-/// Of the cluster, and of the machines' networks.
+/// The IP families of the cluster and of the machines' networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Families {
     Ipv4,
@@ -106,11 +106,11 @@ pub(super) struct Outage {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Restart {
-    /// Of `up`, by SIGTERM.
+    /// `up` is stopped by SIGTERM.
     Graceful,
-    /// Of `up`, by SIGKILL.
+    /// `up` is killed by SIGKILL.
     Crash,
-    /// Of the machine, by its power.
+    /// The machine loses its power.
     Reboot,
 }
 

@@ -116,7 +116,8 @@ impl Entrance {
         Self { address: public.unwrap_or(address), is_on_internet: public.is_some() }
     }
 
-    /// Those on the internet, if there are any: the others would get into public DNS records.
+    /// The addresses to publish. If some are public, private ones are left out, since they would
+    /// get into public DNS records.
     fn published(mut all: Vec<Self>) -> Vec<IpAddr> {
         if all.iter().any(|entrance| entrance.is_on_internet) {
             all.retain(|entrance| entrance.is_on_internet);

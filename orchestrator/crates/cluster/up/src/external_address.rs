@@ -25,7 +25,7 @@ use registry::Registry;
 /// The external addresses that the kubelet reports.
 pub(crate) type External = watch::Sender<Option<ExternalIps>>;
 
-/// Those of the flag.
+/// The addresses that `--node-external-ip` gives.
 pub(crate) fn given(flags: &NodeFlags) -> Option<ExternalIps> {
     flags.node_external_ip.map(public)
 }

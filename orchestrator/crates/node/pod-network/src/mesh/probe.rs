@@ -130,7 +130,7 @@ async fn probe(peer: &Peer, mtu: u32, tcp_ports: &[u16], is_suspect: bool) -> Op
     let gateway = peer.gateway().primary();
     let machine = peer.address.primary();
     let small = async |address| is_suspect && answers(address, 0).await;
-    // With WireGuard, the machine's address may be a stranger's at this site.
+    // With WireGuard, another host at this site may have the peer's private address.
     let machine_answers = async { !peer.is_encrypted && small(machine).await };
     match tokio::join!(answers(gateway, mtu), small(gateway), machine_answers) {
         (true, ..) => None,

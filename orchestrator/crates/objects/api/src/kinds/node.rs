@@ -19,7 +19,8 @@ use object_model::kind::strategy::{
 pub const BUILT_IN_PROVIDER: &str = "orchestrator";
 /// The kubelet's own addresses, on a Node whose `status.addresses` a cloud's controller writes.
 pub const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
-/// Those of a Node's `ExternalIP`s at which it accepts connections. Others are merely its NAT's.
+/// The annotation of a Node that lists the `ExternalIP`s at which it accepts connections. Any other
+/// `ExternalIP` is only the source address that its NAT gives it.
 pub const PUBLIC_IP: &str = "orchestrator.local/public-ip";
 
 pub(super) struct Nodes;

@@ -1,8 +1,8 @@
 //! The addresses at which a node looks for a peer, and their order. Pure.
 //!
 //! Either end can begin a handshake, and the other learns the endpoint from it. So a node may leave
-//! out an address that is unlikely to mean the peer. A private address of another site leads to a
-//! stranger, and providers take packets to it for a scan.
+//! out an address that is unlikely to mean the peer. A private address of another site leads to an
+//! unrelated host, and providers take packets to it for a scan.
 
 use std::net::{IpAddr, SocketAddr};
 
