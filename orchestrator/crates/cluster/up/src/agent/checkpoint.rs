@@ -1,5 +1,5 @@
-//! Which nodes keep a [checkpoint](controller_runtime::checkpoint): those under WireGuard, whose
-//! site may lose its line for hours. Others start no pod without a master, as in Kubernetes.
+//! Which nodes keep a [checkpoint]: those under WireGuard, whose site may lose its line for hours.
+//! Others start no pod without a master, as in Kubernetes.
 
 use crate::components::stages::Stages;
 use component_client::Client;
