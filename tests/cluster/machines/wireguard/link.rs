@@ -125,12 +125,14 @@ fn pods_reach_the_api_and_the_published_addresses_over_the_link() {
 
     let to_api = json!({"to": [{"ipBlock": {"cidr": format!("{private}/32")}}],
         "ports": [{"port": 6443}]});
+    let to_ingress = json!({"to": [{"ipBlock": {"cidr": format!("{external}/32")}}]});
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-        "metadata": {"name": "api-alone"},
-        "spec": {"podSelector": {}, "policyTypes": ["Egress"], "egress": [to_api]}});
+        "metadata": {"name": "api-and-ingress"},
+        "spec": {"podSelector": {}, "policyTypes": ["Egress"], "egress": [to_api, to_ingress]}});
     let at_link = SocketAddr::new(link_address(cluster, master), 6443);
     client.network.connect(at_link).expect("the master leads to its API server");
     cluster.apply(&policy.to_string());
     eventually("the policy is in force", || client.network.connect(at_link).err());
     client.network.connect(([10, 96, 0, 1], 443).into()).expect("the policy allows the API");
+    client.network.connect((external, 80).into()).expect("the policy allows the Ingress");
 }

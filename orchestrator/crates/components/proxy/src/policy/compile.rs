@@ -30,7 +30,8 @@ pub(super) enum Set {
     Across { namespaces: LabelSelector, pods: LabelSelector },
     /// Address, protocol and number of every container port with this name.
     Port(String),
-    /// Link addresses of the machines that have another address in these ranges.
+    /// Link addresses of the machines whose private address is in these ranges, and the public and
+    /// external addresses of machines in them.
     Links(Vec<RangeInclusive<IpAddr>>),
 }
 
@@ -144,7 +145,7 @@ impl Policy {
         let mut sets = vec![self.subjects];
         for Allow { peers, ports } in &self.allowed {
             sets.extend(peers.iter().filter_map(|peer| match peer {
-                Peer::Set(set) | Peer::Links(set) => Some(*set),
+                Peer::Set(set) | Peer::Links(set) | Peer::Entrances(set) => Some(*set),
                 _ => None,
             }));
             sets.extend(ports.iter().filter_map(|port| match port {
@@ -170,6 +171,8 @@ pub(super) enum Peer {
     Addresses(RangeInclusive<IpAddr>),
     /// An address in this set of [`Set::Links`], if the node has translated the connection to it.
     Links(usize),
+    /// Any node's link address, if the client has dialed an address in this set of [`Set::Links`].
+    Entrances(usize),
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -291,16 +294,18 @@ impl Rules {
 
     /// Under WireGuard, Services lead to a machine at its link address. An `ipBlock` that has the
     /// machine allows that too, but no direct connection, which would get past the host's firewall.
-    fn links(&mut self, allow: &Allow) -> Option<Peer> {
+    /// A public address opens only what is served there, and no ClusterIP that leads to its machine.
+    fn links(&mut self, allow: &Allow) -> Vec<Peer> {
         let blocks = allow.peers.iter().filter_map(|peer| match peer {
             Peer::Addresses(range) => Some(range.clone()),
-            Peer::Any | Peer::Set(_) | Peer::Links(_) => None,
+            Peer::Any | Peer::Set(_) | Peer::Links(_) | Peer::Entrances(_) => None,
         });
         let blocks: Vec<_> = blocks.collect();
         if !self.has_wireguard || blocks.is_empty() {
-            return None;
+            return Vec::new();
         }
-        Some(Peer::Links(self.intern(Set::Links(blocks))))
+        let set = self.intern(Set::Links(blocks));
+        vec![Peer::Links(set), Peer::Entrances(set)]
     }
 
     /// The built-in DNS server is no pod. A rule that would allow the pods of CoreDNS allows it.
@@ -309,7 +314,7 @@ impl Rules {
         let selected = allow.peers.iter().any(|peer| match peer {
             Peer::Any => true,
             Peer::Set(set) => self.sets[set].selects(&labels, cluster_dns::NAMESPACE, namespace),
-            Peer::Addresses(_) | Peer::Links(_) => false,
+            Peer::Addresses(_) | Peer::Links(_) | Peer::Entrances(_) => false,
         });
         let is_open = |(protocol, name): &(Protocol, &str)| {
             allow.ports.iter().any(|port| match port {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::compile::{ChangedPolicies, Diff, Labels, Rules, Set};
-use crate::cluster_ports::is_master;
 use crate::plan::{Frontend, Protocol, Slice};
+use api::ip::is_public;
 use api::{HasFamily as _, IpRanges, Ips};
 use controller_runtime::selectors::SelectorIndex;
 use controller_runtime::view::{Meta, Node, Pod, pod_cidrs};
@@ -204,15 +204,15 @@ pub(super) fn of_node(node: &Node, rules: &Rules) -> Vec<Element> {
         return elements;
     }
 
-    // A master's external address has the API and the Ingresses; that of a home is its router's.
-    let external = if is_master(node) { exposure::external_addresses_of(node) } else { None };
-    for address in private.chain(external.into_iter().flat_map(Ips::iter)) {
-        let link = exposure::link_addresses(node).and_then(|link| link.get(address.family()));
-        for (number, set) in &rules.sets {
-            if matches!(set, Set::Links(blocks) if blocks.iter().any(|it| it.contains(&address))) {
-                elements.extend(link.map(|link| Element::Address(*number, link)));
-            }
-        }
+    let external = exposure::external_addresses_of(node).into_iter().flat_map(Ips::iter);
+    let public = private.clone().filter(|address| is_public(*address)).chain(external);
+    let link = exposure::link_addresses(node);
+    for (number, set) in &rules.sets {
+        let Set::Links(blocks) = set else { continue };
+        let is_allowed = |address: &IpAddr| blocks.iter().any(|block| block.contains(address));
+        let links = private.clone().filter(is_allowed).filter_map(|own| link?.get(own.family()));
+        let members = links.chain(public.clone().filter(is_allowed));
+        elements.extend(members.map(|address| Element::Address(*number, address)));
     }
     elements
 }

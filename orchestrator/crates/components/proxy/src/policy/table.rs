@@ -13,7 +13,7 @@
 //!     goto ingress }
 //!   chain ingress-output { hook output; ip daddr @remote goto ingress }     not on masters
 //!   chain egress-forward { hook forward; goto egress }
-//!   chain egress-input { hook input; iif lo accept; goto egress }
+//!   chain egress-input { hook input; iif lo accept; iifname orch-…-w accept; goto egress }
 //!   chain ingress {
 //!     ct state established,related accept
 //!     ip saddr . ip daddr @pods accept                         a pod reaches itself
@@ -183,8 +183,14 @@ fn egress_hooks(batch: &mut Batch<'_>, role: &Role) {
     let forwarded = role.accept_relayed().into_iter().chain([check()]).collect();
     base_chain(batch, "egress-forward", Hook::Forward, forwarded);
 
-    let from_node = rule().loopback(Side::In, Is).verdict(Accept);
-    base_chain(batch, "egress-input", Hook::Input, vec![from_node, check()]);
+    let mut delivered = vec![rule().loopback(Side::In, Is).verdict(Accept)];
+    // The client's node has checked what comes by WireGuard. Only that node knows whether it has
+    // translated the connection, which `Peer::Links` and `Peer::Entrances` depend on.
+    if let Some(link) = role.wireguard_link.as_deref() {
+        delivered.push(rule().link(Side::In, Is, link).verdict(Accept));
+    }
+    delivered.push(check());
+    base_chain(batch, "egress-input", Hook::Input, delivered);
 }
 
 fn ingress_hooks(batch: &mut Batch<'_>, families: Families, role: &Role) {
@@ -325,6 +331,11 @@ fn match_peer(family: IpFamily, address: Address, peer: &Peer) -> Option<Rule> {
         Peer::Set(set) => Some(addresses_in(family, &[address], &set_name(*set))),
         Peer::Links(set) => {
             Some(rule().translated(Is).and(&addresses_in(family, &[address], &set_name(*set))))
+        }
+        Peer::Entrances(set) => {
+            let dialed = rule().translated(Is).load_original_destination(family, KEY);
+            let dialed = dialed.lookup(&name_for(family, &set_name(*set)), KEY);
+            Some(dialed.and(&addresses_in(family, &[address], SET_NODES)))
         }
         Peer::Addresses(range) if range.start().family() == family => {
             let first = octets(*range.start());

@@ -311,10 +311,10 @@ fn the_dns_server_is_allowed_where_coredns_would_be() {
 
 #[test]
 fn under_wireguard_a_node_is_known_by_its_link_address() {
-    let elements = |has_wireguard, role: &str, block: &str| {
+    let elements = |has_wireguard, block: &str| {
         let mut cluster = Cluster { state: State::new(has_wireguard), ..Cluster::default() };
         cluster.objects.nodes.put(parse(json!({
-            "metadata": {"name": "n", "labels": {format!("node-role.kubernetes.io/{role}"): ""}},
+            "metadata": {"name": "n"},
             "spec": {"podCIDR": "10.244.3.0/24"},
             "status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.5"},
                 {"type": "ExternalIP", "address": "192.0.2.5"}]},
@@ -325,17 +325,18 @@ fn under_wireguard_a_node_is_known_by_its_link_address() {
         changes
     };
     let trusted = Element::Node([10, 0, 0, 5].into());
-    let allowed = Element::Address(1, [10, 244, 3, 1].into());
+    let link = Element::Address(1, [10, 244, 3, 1].into());
+    let entrance = Element::Address(1, [192, 0, 2, 5].into());
 
-    for (has_wireguard, role, block, is_allowed) in [
-        (false, "control-plane", "10.0.0.5/32", false),
-        (true, "control-plane", "10.0.0.5/32", true),
-        (true, "control-plane", "10.0.0.6/32", false),
-        (true, "control-plane", "192.0.2.0/24", true),
-        (true, "home", "192.0.2.0/24", false),
+    for (has_wireguard, block, has_link, has_entrance) in [
+        (false, "10.0.0.5/32", false, false),
+        (true, "10.0.0.5/32", true, false),
+        (true, "10.0.0.6/32", false, false),
+        (true, "192.0.2.0/24", false, true),
     ] {
-        let elements = elements(has_wireguard, role, block);
-        assert_eq!(elements.contains_key(&allowed), is_allowed, "{role} in {block}");
+        let elements = elements(has_wireguard, block);
+        assert_eq!(elements.contains_key(&link), has_link, "{block}");
+        assert_eq!(elements.contains_key(&entrance), has_entrance, "{block}");
         assert_eq!(elements.contains_key(&trusted), !has_wireguard);
     }
 }

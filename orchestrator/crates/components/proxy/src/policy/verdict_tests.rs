@@ -89,7 +89,7 @@ fn dropped_by(
         Peer::Any => true,
         Peer::Set(set) => elements.contains(&Element::Address(*set, other)),
         Peer::Addresses(range) => range.contains(&other),
-        Peer::Links(_) => false,
+        Peer::Links(_) | Peer::Entrances(_) => false,
     };
     let has_port = |port: &Port| match port {
         Port::Any => true,

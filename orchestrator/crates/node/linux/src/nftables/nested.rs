@@ -83,6 +83,7 @@ pub(super) const NFTA_RT_KEY: u16 = 2;
 
 pub(super) const NFTA_CT_DREG: u16 = 1;
 pub(super) const NFTA_CT_KEY: u16 = 2;
+pub(super) const NFTA_CT_DIRECTION: u16 = 3;
 
 pub(super) const NFT_REJECT_TCP_RST: u32 = 1;
 pub(super) const NFT_REJECT_ICMPX_UNREACH: u32 = 2;

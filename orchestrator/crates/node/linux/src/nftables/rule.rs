@@ -39,6 +39,9 @@ pub(crate) const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
 const CONNECTION_STATE: u32 = 0;
 const CONNECTION_STATUS: u32 = 2;
+const CONNECTION_DESTINATION_V4: u32 = 20;
+const CONNECTION_DESTINATION_V6: u32 = 22;
+const DIRECTION_ORIGINAL: u8 = 0;
 const STATE_ESTABLISHED: u32 = 2;
 const STATE_RELATED: u32 = 4;
 const STATE_NEW: u32 = 8;
@@ -176,6 +179,19 @@ impl Rule {
     pub fn load_address(self, family: IpFamily, which: Address, into: Register) -> Self {
         let length = address_registers(family) * 4;
         self.family(family).load_payload(NETWORK_HEADER, which.offset(family), length, into)
+    }
+
+    /// `ct original ip daddr`: the address that the client has dialed, before any translation.
+    pub fn load_original_destination(self, family: IpFamily, into: Register) -> Self {
+        let key = match family {
+            IpFamily::V4 => CONNECTION_DESTINATION_V4,
+            IpFamily::V6 => CONNECTION_DESTINATION_V6,
+        };
+        self.family(family).expression("ct", |ct| {
+            ct.u32(NFTA_CT_DREG, into)
+                .u32(NFTA_CT_KEY, key)
+                .bytes(NFTA_CT_DIRECTION, &[DIRECTION_ORIGINAL])
+        })
     }
 
     /// Loads the first and the last address of the CIDR with this prefix length around the source.
