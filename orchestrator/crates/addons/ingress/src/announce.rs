@@ -2,13 +2,16 @@
 //! From it the nodes learn where to forward, and the elected publisher which addresses to name.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use parking_lot::Mutex;
 use serde_json::json;
 
 use super::Config;
+use super::addresses::Addresses;
 use super::classes::Classified;
 use super::port_users::{self, EARLIER_USERS, Namespaces, SHARE_PORTS};
+use api::ip::is_public;
 use api::kinds::ENDPOINT_SLICE;
 use api::{HasFamily as _, Key, Object};
 use controller_runtime::exposure::{INGRESS_SERVICE, IngressServer};
@@ -17,7 +20,11 @@ use controller_runtime::view::{Index, Node};
 use controller_runtime::{Cache, Error};
 use master_runtime::Api;
 use registry::{DeleteOptions, Subresource};
-use reverse_proxy::Warning;
+use reverse_proxy::{Scheme, Warning};
+
+/// Lists the public addresses of Ingresses, with their ports. Under WireGuard the nodes lead what
+/// their pods send there over the link.
+const ENTRANCES: &str = "orchestrator.local/entrances";
 
 pub(super) struct Announcer {
     api: Api,
@@ -28,6 +35,8 @@ pub(super) struct Announcer {
     configured_ports: [u16; 2],
     /// The earlier users of the ports, as this process last saved them.
     saved_port_users: Mutex<Option<Namespaces>>,
+    /// The source of [`ENTRANCES`]; `None` without WireGuard.
+    pub(super) addresses: Option<Addresses>,
     /// This proxy, without ports.
     pub(super) server: IngressServer,
 }
@@ -37,7 +46,11 @@ impl Announcer {
         let address = config.advertise.primary();
         let lone = || format!("{}-{}", address, config.http_port).replace(':', "-");
         let node = config.node_name.as_deref();
+        let caches = &api.context().caches;
+        let addresses =
+            config.pod_network_addresses.map(|_| Addresses::new(caches.get(), caches.get()));
         Self {
+            addresses,
             key: IngressServer::key(&node.map_or_else(lone, str::to_owned)),
             server: IngressServer::new(
                 node.unwrap_or_default(),
@@ -66,8 +79,11 @@ impl Announcer {
         let earlier = self.earlier_port_users().await?;
         self.save_port_users(&earlier).await?;
         let all = &earlier | &port_users::chosen(&self.objects);
-        let annotations =
-            [(EARLIER_USERS, port_users::join(&earlier)), (SHARE_PORTS, port_users::join(&all))];
+        let mut annotations = vec![
+            (EARLIER_USERS, port_users::join(&earlier)),
+            (SHARE_PORTS, port_users::join(&all)),
+        ];
+        annotations.extend(self.entrances(server).map(|list| (ENTRANCES, list)));
 
         // The slice of a master that is removed goes with its Node, which may come after the slice.
         let node = self.nodes.get(&Key::cluster(&server.node));
@@ -113,6 +129,18 @@ impl Announcer {
         };
         self.slices.wait_for(written.resource_version().unwrap_or(0)).await;
         Ok(())
+    }
+
+    /// The value of [`ENTRANCES`]. A private address may be another device's at another site.
+    fn entrances(&self, server: &IngressServer) -> Option<String> {
+        let addresses = self.addresses.as_ref()?;
+        let mut sockets = Vec::new();
+        for scheme in [Scheme::Http, Scheme::Https] {
+            let Some(&port) = server.ports.get(scheme.name()) else { continue };
+            let public = addresses.of(scheme).into_iter().filter(|address| is_public(*address));
+            sockets.extend(public.map(|address| SocketAddr::new(address, port).to_string()));
+        }
+        Some(sockets.join(","))
     }
 
     /// Only the first proxy looks for them. A later search would also find the pods and Services

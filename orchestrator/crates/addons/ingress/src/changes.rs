@@ -24,7 +24,7 @@ pub(super) enum Changed {
     NodeAddress(IpAddr),
     /// The proxy's Node is made, which is to own its slice.
     OwnNode,
-    /// Gateways or ACME challenges may need other ports of the host than before.
+    /// Gateways or ACME challenges may need other ports of the host, or other nodes forward them.
     Ports,
 }
 

@@ -292,6 +292,11 @@ impl IngressController<'_> {
     fn subscribe(&self) -> Changes {
         let changes = self.router.changes.clone();
         self.builder.subscribe(&changes);
+        if let Some(addresses) = &self.announcer.addresses {
+            let changes = changes.clone();
+            addresses.subscribe(move |_| changes.add(Changed::Ports));
+        }
+
         let nodes = changes.clone();
         let own = self.announcer.server.node.clone();
         self.nodes.subscribe(move |change| {

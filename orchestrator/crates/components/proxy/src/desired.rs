@@ -17,10 +17,10 @@ use super::host_ports::HostPorts;
 use super::ingress_ports::{self, SHARE_PORTS, ServedPorts};
 use super::local_pods::{LOCAL_PODS, LocalPods};
 use super::neighbours::Neighbours;
-use super::plan::{self, Changes, Flow, Frontend, Plan, Protocol};
+use super::plan::{self, Changes, Flow, Frontend, LINK, Plan, Protocol};
 use super::relay::Relays;
 use super::reservations::{IngressPorts, Port, Reservations};
-use super::to_ingress::{Proxies, runs_on};
+use super::to_ingress::{Proxies, entrances, runs_on};
 use super::view::{self, Place};
 use super::{COMPONENT, Config, DirtySet, conntrack, to_api};
 use api::{HasFamily as _, IpFamily, Ips, Key, cluster_dns};
@@ -32,8 +32,6 @@ use controller_runtime::{Cache, Context, Severity};
 /// The dirty-set name of the reserved ports, and the plan's name of the way to the ingress proxies.
 /// A Service's name has a slash.
 pub(super) const PORTS: &str = "ports";
-/// The plan's name of the ports that lead to or from the link. They change with [`PORTS`].
-const LINK: &str = "link";
 /// The dirty-set name of the addresses of masters and nodes.
 const ADDRESSES: &str = "addresses";
 /// Marks a Service that another proxy implements.
@@ -118,7 +116,7 @@ impl DesiredState {
             }
             marks.add(PORTS.to_owned());
             let [old, new] = [change.old, change.new].map(|node| {
-                (node.and_then(|node| node.zone()), node.and_then(|node| nat_of(node)))
+                node.map(|node| (node.zone(), nat_of(node), exposure::public_addresses_of(node)))
             });
             if old != new {
                 services.keys().iter().for_each(|key| marks.add(key.to_string()));
@@ -222,7 +220,7 @@ impl DesiredState {
         });
         let nat = node.as_deref().and_then(nat_of);
         for name in dirty {
-            let found = self.lookup(&name, node.as_deref().and_then(Node::zone));
+            let found = self.lookup(&name, node.as_deref());
             self.report_health(&name, found.as_ref().map_or(&[], |(_, slices)| slices));
             match found {
                 Some(planned) if name == LINK => present.push((name, planned)),
@@ -318,12 +316,9 @@ impl DesiredState {
 
     /// Plans the ports at machines' addresses that lead to or from the link.
     fn plan_link(&self, own: &Node, servers: &[IngressServer]) -> Planned {
-        let mut slices = Vec::new();
-        // Another controller that shares the ports has its own frontends at these addresses.
-        if !self.conflicts.ingress.are_shared() {
-            let proxies = Proxies { servers, nodes: &self.nodes, has_wireguard: true };
-            slices = proxies.published(own, |port| self.relays.has(port));
-        }
+        let proxies = Proxies { servers, nodes: &self.nodes, has_wireguard: true };
+        let entrances = entrances(servers, &self.slices);
+        let mut slices = proxies.published(own, &entrances, |port| self.relays.has(port));
         let bound_api = self.config.cluster_ports.bound_api;
         slices.extend(bound_api.and_then(|socket| to_api::to_bound_socket(own, socket)));
 
@@ -413,7 +408,7 @@ impl DesiredState {
     }
 
     /// The current state of a dirty Service or pod; `None` if it is gone.
-    fn lookup(&self, name: &str, zone: Option<&str>) -> Option<Planned> {
+    fn lookup(&self, name: &str, own: Option<&Node>) -> Option<Planned> {
         if name == PORTS {
             return Some(self.to_ingress.clone());
         }
@@ -429,7 +424,7 @@ impl DesiredState {
             return None;
         }
 
-        let here = Place { node: &self.config.node_name, zone };
+        let here = Place { node: &self.config.node_name, zone: own.and_then(Node::zone) };
         let slices = self.slices.by(Index::Service, name);
         let read = |stored: &Arc<EndpointSlice>| {
             let slice = view::slice(stored, here)?;
@@ -452,7 +447,10 @@ impl DesiredState {
         }
 
         let mut planned = view::service(&service);
-        if service.spec.load_balancer_ip.is_empty() {
+        let requested = &service.spec.load_balancer_ip;
+        let mut public =
+            own.and_then(exposure::public_addresses_of).into_iter().flat_map(Ips::iter);
+        if requested.is_empty() || public.any(|address| requested.parse() == Ok(address)) {
             planned.balance_also_at(self.reservations.addresses_of(name));
         }
         Some((planned, slices))

@@ -62,11 +62,6 @@ impl ServedPorts {
         all
     }
 
-    /// Whether a Service or a pod of any namespace may take the ports.
-    pub(super) fn are_shared(&self) -> bool {
-        self.shared_with.iter().any(|namespace| !namespace.is_empty())
-    }
-
     /// Whether a proxy listens at this very frontend, whose address may be no Node's.
     pub(super) fn is_bound(&self, frontend: Frontend) -> bool {
         self.frontends.contains(&frontend)

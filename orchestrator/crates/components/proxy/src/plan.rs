@@ -33,6 +33,9 @@ use super::targets::{Refusal, Targets, desired_frontends};
 use api::{HasFamily as _, IpFamily, IpRange, Ips};
 use controller_runtime::visits;
 
+/// The name of the ports that lead to or from the WireGuard link. Any Service may take them over.
+pub(super) const LINK: &str = "link";
+
 /// Transport protocols a Service can name, by their IP protocol numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) enum Protocol {
@@ -131,15 +134,12 @@ impl Service {
         }
     }
 
-    /// Serves at the node's `private` addresses what the Service has at its `external` ones. A
+    /// Serves at the node's `private` addresses those `externalIPs` that are its `external` ones. A
     /// provider's NAT or a port forward has translated the destination by the time a packet arrives.
     pub(super) fn serve_behind_nat(&mut self, external: Ips, private: Ips) {
-        let balanced = self.ports.iter_mut().map(|port| &mut port.balanced);
-        for addresses in balanced.chain([&mut self.external]) {
-            for outside in external.iter() {
-                if addresses.contains(&outside) {
-                    addresses.extend(private.get(outside.family()));
-                }
+        for outside in external.iter() {
+            if self.external.contains(&outside) {
+                self.external.extend(private.get(outside.family()));
             }
         }
     }
@@ -360,9 +360,14 @@ impl Plan {
             // Addresses are allocated uniquely. If two Services claim one anyway, the first keeps
             // it; otherwise deleting the second would remove the first's elements.
             if !before.contains(&frontend) && self.frontends.contains_key(&frontend) {
-                self.waiting.entry(frontend).or_default().insert(name.to_owned());
-                self.wanted.entry(name.to_owned()).or_default().push(frontend);
-                continue;
+                let link_yields =
+                    self.services.get_mut(LINK).is_some_and(|held| held.remove(&frontend));
+                let waiter = if link_yields { LINK } else { name };
+                self.waiting.entry(frontend).or_default().insert(waiter.to_owned());
+                self.wanted.entry(waiter.to_owned()).or_default().push(frontend);
+                if !link_yields {
+                    continue;
+                }
             }
 
             let held = self.frontends.get(&frontend).map_or(&[][..], |state| &state.backends);

@@ -2,10 +2,10 @@
 //!
 //! The kernel translates the ports, unless the proxies ask for a relay. A relay always crosses the
 //! pod network. A translation does so under WireGuard, which encrypts nothing else. There the node
-//! also catches what it and its pods send to the masters' published addresses.
+//! also catches what it and its pods send to the published addresses of other machines.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::plan::{Endpoint, Service, ServicePort, Slice};
@@ -14,6 +14,11 @@ use api::{HasFamily as _, IpFamily, Ips, Key};
 use controller_runtime::Cache;
 use controller_runtime::exposure::{self, IngressServer, ReservedPorts};
 use controller_runtime::view::Node;
+use controller_runtime::view::discovery::EndpointSlice;
+
+/// Lists the public addresses of Ingresses, with their ports, on a proxy's slice. The summary of a
+/// Node tells neither whether it accepts connections nor whether it forwards the ports.
+const ENTRANCES: &str = "orchestrator.local/entrances";
 
 /// The proxies to which this node forwards.
 pub(super) struct Proxies<'a> {
@@ -73,9 +78,14 @@ impl Proxies<'_> {
         (Service { ports: ports.collect(), external, ..Service::default() }, slices)
     }
 
-    /// Leads the ports at the proxies' published addresses over the link, with one slice for each.
-    /// A port that the `own` node serves or relays leads to that node.
-    pub(super) fn published(&self, own: &Node, is_relayed: impl Fn(u16) -> bool) -> Vec<Slice> {
+    /// Leads the proxies' published addresses and the `entrances` over the link, with one slice for
+    /// each port. A port that the `own` node serves or relays leads to that node.
+    pub(super) fn published(
+        &self,
+        own: &Node,
+        entrances: &BTreeSet<SocketAddr>,
+        is_relayed: impl Fn(u16) -> bool,
+    ) -> Vec<Slice> {
         let private = exposure::addresses_of(own).into_iter().flat_map(Ips::iter);
         let link = exposure::link_addresses(own).into_iter().flat_map(Ips::iter);
 
@@ -92,6 +102,7 @@ impl Proxies<'_> {
 
             let mut addresses: Vec<_> =
                 servers.iter().flat_map(|server| self.published_addresses(server)).collect();
+            addresses.extend(entrances.iter().filter(|at| at.port() == port).map(SocketAddr::ip));
             addresses.retain(|address| {
                 private.clone().all(|own| own != *address)
                     && endpoints.iter().any(|to| to.address.family() == address.family())
@@ -150,6 +161,22 @@ impl Proxies<'_> {
     }
 }
 
+/// The sockets that the proxies list as [`ENTRANCES`]. The list of a proxy that is down may be
+/// outdated, so it counts only while all are down.
+pub(super) fn entrances(
+    servers: &[IngressServer],
+    slices: &Cache<EndpointSlice>,
+) -> BTreeSet<SocketAddr> {
+    let has_ready = servers.iter().any(|server| server.is_ready);
+    let mut all = BTreeSet::new();
+    for server in servers.iter().filter(|server| server.is_ready || !has_ready) {
+        let Some(slice) = slices.get(&IngressServer::key(&server.node)) else { continue };
+        let listed = slice.meta.annotation(ENTRANCES).unwrap_or_default().split(',');
+        all.extend(listed.filter_map(|socket| socket.parse::<SocketAddr>().ok()));
+    }
+    all
+}
+
 /// Whether a proxy is on this node's machine. One that runs alone names no node.
 pub(super) fn runs_on(server: &IngressServer, node: &Node) -> bool {
     if !server.node.is_empty() {
@@ -163,6 +190,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::plan::{LINK, Plan};
 
     /// The masters `m1` and `m2`, with both families.
     fn nodes() -> Cache<Node> {
@@ -222,10 +250,34 @@ mod tests {
             ("m2", true, "[198.51.100.1, 2001:db8::1] to [10.244.2.1, fd00:2::1]"),
         ] {
             let Slice { ports, endpoints } =
-                proxies.published(&node(own), |_| is_relayed).remove(0);
+                proxies.published(&node(own), &BTreeSet::new(), |_| is_relayed).remove(0);
             let targets: Vec<_> = endpoints.iter().map(|endpoint| endpoint.address).collect();
             assert_eq!(format!("{:?} to {targets:?}", ports[0].balanced), expected);
         }
+    }
+
+    #[test]
+    fn a_workers_entrance_leads_over_the_link_unless_a_service_has_it() {
+        let slices: Cache<EndpointSlice> = Cache::default();
+        let mut slice = api::Object::new(&api::kinds::ENDPOINT_SLICE, &IngressServer::key("m1"));
+        let servers = [server("m1", 1)];
+        servers[0].write(&mut slice);
+        slice.set_annotation(ENTRANCES, "198.51.100.7:80,198.51.100.8:443");
+        slices.put(serde_json::from_value(slice.into_value()).expect("a slice"));
+
+        let nodes = nodes();
+        let own = nodes.get(&Key::cluster("m2")).expect("a node");
+        let proxies = Proxies { servers: &servers, nodes: &nodes, has_wireguard: true };
+        let over_link = proxies.published(&own, &entrances(&servers, &slices), |_| false);
+        let ports = over_link[0].ports.clone();
+        assert_eq!(format!("{:?}", ports[0].balanced), "[192.0.2.1, 2001:db8::1, 198.51.100.7]");
+
+        let service = Service { ports, ..Service::default() };
+        let mut plan = Plan::default();
+        plan.set(LINK, Some(&service), &over_link);
+        assert!(!plan.set("a/web", Some(&service), &[]).is_empty(), "the Service takes over");
+        assert!(plan.set(LINK, Some(&service), &over_link).is_empty(), "and keeps the addresses");
+        assert!(plan.set("a/web", None, &[]).again.contains(LINK));
     }
 
     #[test]
