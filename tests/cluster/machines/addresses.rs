@@ -141,7 +141,8 @@ fn translated_machines_learn_their_external_addresses() {
     let flags = ["--tls-san=198.51.100.10"];
     let cluster = &site.found(master, master.address().into(), &flags);
     let hint = text(&master.orchestrator(&["token", "create"]));
-    assert!(hint.contains("--join https://198.51.100.10:6443"), "{hint}");
+    let private = format!("--join https://{}:6443", master.address());
+    assert!(hint.contains(&private), "without WireGuard, nodes are at the same site: {hint}");
 
     join(home, master, [198, 51, 100, 10].into(), &[]);
     has_addresses(cluster, "m1", "ExternalIP", "198.51.100.10");

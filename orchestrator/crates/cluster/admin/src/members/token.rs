@@ -19,7 +19,9 @@ use controller_runtime::exposure::public_addresses_of;
 use host::ranges::Ranges;
 use host::record::Record;
 use host::{addresses, data_dir, node_name};
-use join::{BootstrapToken, Membership, Role, Settings, TOKEN_NAMESPACE, Token, TokenInfo};
+use join::{
+    BootstrapToken, Membership, Role, Settings, TOKEN_NAMESPACE, Token, TokenInfo, Transport,
+};
 use registry::{Actor, DeleteOptions, ListOptions, Registry, WriteOptions};
 
 use crate::datastore::maintenance::Target;
@@ -151,12 +153,17 @@ fn own_address(dir: &Path, ranges: Ranges) -> anyhow::Result<SocketAddr> {
 }
 
 /// Where machines at other sites reach the API, if not at this master's `own` address: at its external
-/// one, or else at any public one that the API has.
+/// one, or else at any public one that the API has. Only WireGuard connects the pods of such machines.
 async fn public_address(
     registry: &Registry,
     dir: &Path,
     own: SocketAddr,
 ) -> anyhow::Result<Option<SocketAddr>> {
+    let Some(settings) = Settings::read(registry.store()).await? else { return Ok(None) };
+    if !matches!(settings.transport, Transport::Wireguard { .. }) {
+        return Ok(None);
+    }
+
     let node = match node_name::recorded(dir) {
         Some(name) => registry.find(&NODE, &Key::cluster(name)).await?,
         None => None,
@@ -164,8 +171,7 @@ async fn public_address(
     let external = node.and_then(|node| public_addresses_of(&node.typed().ok()?));
     let mut public = external.map(Ips::primary);
     if public.is_none() && !is_public(own.ip()) {
-        let settings = Settings::read(registry.store()).await?;
-        public = settings.and_then(|settings| settings.public_api_addresses().next());
+        public = settings.public_api_addresses().next();
     }
     Ok(public.filter(|ip| *ip != own.ip()).map(|ip| SocketAddr::new(ip, own.port())))
 }
