@@ -11,8 +11,9 @@ use anyhow::bail;
 
 use crate::failure::causes;
 use host::data_dir::REFUSED_FILE;
-use host::notify;
 use host::progress::Progress;
+use host::record::Record;
+use host::{claim, notify};
 use join::Duplicate;
 use kubelet::RunningPods;
 
@@ -57,11 +58,22 @@ pub(crate) async fn give_up_if_refused(
     {
         logging::warn!(%error, "cannot record that this machine may not run as this node");
     }
+    if let Err(error) = leave_wireguard(data_dir).await {
+        logging::warn!(%error, "cannot remove the WireGuard link");
+    }
     let pods = RunningPods::find(data_dir).await;
     if pods.count() > 0 {
         progress.print("This machine may not run the node's pods. Stopping them.");
         pods.stop(None, &|_| ()).await;
     }
+}
+
+/// A clone of a disk may have the other machine's key. Each of its handshakes would then draw that
+/// machine's traffic.
+async fn leave_wireguard(data_dir: &Path) -> anyhow::Result<()> {
+    let trace = Record::read(data_dir)?.and_then(|record| record.node);
+    let footprint = claim::footprint(data_dir, trace.as_ref()).await;
+    Ok(pod_network::remove_wireguard_link(&footprint.bridge).await?)
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ pub use ipam::Pool;
 pub use mesh::cluster_set::{ClusterNetwork, ClusterSet, ROUTED_RANGES, routed_ranges};
 pub use mesh::{
     Announcement, LOST_RELAYS_LABEL, LostRelays, Member, MeshOptions, Peer, Peers, Prober,
-    PublicKey, Report, TRANSPORT_LABEL, Vxlan, WIREGUARD_SUFFIX,
+    PublicKey, Report, TRANSPORT_LABEL, Vxlan, WIREGUARD_SUFFIX, remove_wireguard_link,
 };
 pub use preflight::{Finding, preflight};
 pub use routes::{Route, remove_route_via, route_via};

@@ -251,6 +251,13 @@ impl Network {
     }
 }
 
+/// Removes the WireGuard link of a bridge, which would outlive the process and go on with its
+/// handshakes. Not an error if there is none.
+#[tasks::boxed]
+pub async fn remove_wireguard_link(bridge: &str) -> Result<(), NetworkError> {
+    links::remove_device(&wireguard::device_name(bridge)).await
+}
+
 /// The state of [`Network::connect_peers`].
 struct Mesh<'a> {
     network: &'a Network,

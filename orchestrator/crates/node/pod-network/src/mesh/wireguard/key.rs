@@ -13,6 +13,7 @@ use super::device::PrivateKey;
 
 const FILE: &str = "wireguard-key.json";
 
+/// It has no version, since a release that cannot read it only makes a new key.
 #[derive(Serialize, Deserialize)]
 struct Record {
     /// Differs in a copy of the folder, and for another node in the same one. Two nodes with one
@@ -90,5 +91,18 @@ mod tests {
 
         std::fs::write(own.path(), "{").expect("written");
         assert_eq!(read(&own), None);
+    }
+
+    #[test]
+    fn a_stored_file_is_still_read() {
+        const STORED: &str = r#"{"owner":"10.0.1.0/24 IDENTITY",
+            "key":"0707070707070707070707070707070707070707070707070707070707070707"}"#;
+        let folder = tempfile::tempdir().expect("a folder");
+        let identity = base::file::identity(folder.path()).expect("an identity");
+        let text = STORED.replace("IDENTITY", &identity);
+        std::fs::write(folder.path().join("wireguard-key.json"), text).expect("written");
+
+        let file = KeyFile::new(folder.path(), "10.0.1.0/24".parse().expect("a range"));
+        assert_eq!(file.read().expect("readable"), Some([7; 32]));
     }
 }
