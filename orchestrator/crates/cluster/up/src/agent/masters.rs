@@ -204,6 +204,7 @@ impl<'a> Follower<'a> {
         let mut asked = public.clone();
         asked.retain(|address| site == Site::Unknown || !before.contains(address));
         let found = answering(data_dir, &asked).await;
+        let found = self.knowing_this_node(found).await;
         if found.is_empty() {
             return site;
         }
