@@ -17,7 +17,7 @@ use object_model::Status;
 
 /// How long a request waits for the attempt that may end an outage.
 const ATTEMPT_WAIT: Duration = Duration::from_millis(200);
-/// An older failure says nothing about the present, so a request makes its own attempt.
+/// An older failure says nothing about the present, so a request waits for a whole attempt.
 const FAILURE_AGE_MAX: Duration = CONNECT_TIMEOUT.saturating_mul(2);
 
 /// Since when a client has a server, or has been looking for one.
@@ -43,9 +43,12 @@ impl Client {
 
     /// The present connection, or a new one.
     pub(super) async fn connection(&self) -> Result<Arc<Connection>, Status> {
-        if self.failure_within(FAILURE_AGE_MAX).is_some() {
+        let is_lost = matches!(*self.shared.contact.borrow(), Contact::Lost(_));
+        if is_lost {
+            let has_failed = self.failure_within(FAILURE_AGE_MAX).is_some();
+            let patience = if has_failed { ATTEMPT_WAIT } else { Duration::MAX };
             self.start_attempt();
-            let _ = timeout(ATTEMPT_WAIT, self.shared.attempting.lock()).await;
+            let _ = timeout(patience, self.shared.attempting.lock()).await;
             if let Some(why) = self.failure_within(FAILURE_AGE_MAX) {
                 return Err(why);
             }
@@ -59,7 +62,8 @@ impl Client {
         recent.map(|failure| failure.why.clone())
     }
 
-    /// Connects in a task of its own, unless one is at it.
+    /// Connects in a task of its own, unless one is at it. A request that is cancelled would take
+    /// its attempt with it, and the others would wait for the next one from its beginning.
     fn start_attempt(&self) {
         let Ok(turn) = Arc::clone(&self.shared.attempting).try_lock_owned() else { return };
         let client = self.clone();
