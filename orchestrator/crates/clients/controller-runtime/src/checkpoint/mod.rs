@@ -15,7 +15,7 @@ mod list;
 mod section;
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +30,7 @@ pub(crate) use self::list::SavedList;
 use self::section::Items;
 pub use self::section::Section;
 use crate::Backend;
+use base::file::Replacement;
 use component_client::{Client, Contact};
 
 /// The revision of a saved list. Every real one is greater.
@@ -37,9 +38,11 @@ pub const REVISION: i64 = 1;
 
 /// `down` empties this folder, since it also frees the pods' addresses.
 const FILE: &str = "kubelet/checkpoint.json";
+/// The next content of [`FILE`]. The name is fixed, so that no crash leaves Secrets behind for good.
+const TEMPORARY_FILE: &str = "kubelet/checkpoint.json.new";
 const FORMAT: u32 = 1;
 const FILE_BYTES_MAX: usize = 32 << 20;
-/// Changes come in bursts, and one write takes all of this time.
+/// Changes come in bursts. Those within this time share one write.
 const WRITE_DELAY: Duration = Duration::from_secs(1);
 /// The pause after a write keeps the average below this, for the sake of SD cards.
 const BYTES_PER_SECOND: usize = 128 << 10;
@@ -196,12 +199,14 @@ impl Checkpoint {
 
 /// Removes the checkpoint of a data directory, so that the next start waits for a master.
 pub fn discard(data_dir: &Path) {
-    let path = data_dir.join(FILE);
-    match std::fs::remove_file(&path).and_then(|()| base::file::sync_parent(&path)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            logging::warn!(%error, "cannot remove {FILE}");
+    for file in [FILE, TEMPORARY_FILE] {
+        let path = data_dir.join(file);
+        match std::fs::remove_file(&path).and_then(|()| base::file::sync_parent(&path)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                logging::warn!(%error, "cannot remove {file}");
+            }
+            _ => {}
         }
-        _ => {}
     }
 }
 
@@ -227,12 +232,17 @@ fn write(data_dir: &Path, sections: BTreeMap<String, Items>) -> io::Result<usize
     let disk = base::file::identity(data_dir)?;
     let text = serde_json::to_vec(&Stored { format: FORMAT, disk, sections })?;
     if text.len() > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("it exceeds {} MiB", FILE_BYTES_MAX >> 20)));
+        return Err(io::Error::other(format!(
+            "it exceeds {} MiB; move pods with large Secrets or ConfigMaps to other nodes",
+            FILE_BYTES_MAX >> 20
+        )));
     }
 
     let path = data_dir.join(FILE);
     base::file::create_dir_synced(path.parent().unwrap_or(data_dir), 0o755)?;
-    base::file::write_atomic(&path, &text, 0o600)?;
+    let replacement = Replacement::via(data_dir.join(TEMPORARY_FILE), &path, 0o600)?;
+    replacement.file().write_all(&text)?;
+    replacement.commit()?;
     Ok(text.len())
 }
 

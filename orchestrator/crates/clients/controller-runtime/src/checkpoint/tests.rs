@@ -5,8 +5,20 @@ use std::os::unix::fs::PermissionsExt as _;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::backend::Record;
+use crate::backend::{Record, Scope};
 use api::Key;
+use api::kinds::{NODE, POD, SECRET};
+
+/// A file of format 1. Never edit it: a node may be upgraded and then restart without its line.
+const FORMAT_1: &str = r#"{"format": 1, "disk": "DISK", "sections": {
+    "/api/v1/namespaces/shop/secrets?fieldSelector=metadata.name%3Dkey&": {"shop/key": {
+        "revision": 7, "text": "{\"metadata\":{\"name\":\"key\",\"namespace\":\"shop\"}}"}},
+    "/api/v1/pods?fieldSelector=spec.nodeName%3Dhome&": {"shop/web": {
+        "revision": 8, "text": "{\"metadata\":{\"name\":\"web\",\"namespace\":\"shop\"}}"}},
+    "/orchestrator/v1/summaries/nodes?": {"home": {
+        "revision": 9, "text": "{\"metadata\":{\"name\":\"home\"}}"}},
+    "pod 47b576e8": {"token 3607 ": {"revision": 0, "text": "a.b.c"}}
+}}"#;
 
 fn open(dir: &Path, contact: Contact) -> Checkpoint {
     Checkpoint::open(dir, watch::channel(contact).1)
@@ -36,6 +48,44 @@ fn saved() -> tempfile::TempDir {
     checkpoint.section("nodes".into()).replace(&[node("a", 5, json!({"status": "True"}))], 5);
     assert!(writes(&checkpoint));
     dir
+}
+
+#[test]
+fn a_file_of_format_1_is_read() {
+    let dir = saved();
+    let disk = base::file::identity(dir.path()).expect("the directory exists");
+    std::fs::write(dir.path().join(FILE), FORMAT_1.replace("DISK", &disk)).expect("is written");
+    let checkpoint = connected(dir.path());
+
+    let secret = Key::namespaced("shop", "key");
+    for (kind, scope, key, revision) in [
+        (&*SECRET, Scope::Named(secret.clone()), secret, 7),
+        (&*POD, Scope::Node("home".into()), Key::namespaced("shop", "web"), 8),
+        (&*NODE, Scope::Summaries, Key::cluster("home"), 9),
+    ] {
+        let list = SavedList::new(&checkpoint, kind, &scope).expect("the kind is saved");
+        let record = list.section().records().next().expect("the list is found");
+        let object = record.object().expect("it is no deletion").expect("it is an object");
+        assert_eq!(object.name(), key.name);
+        assert_eq!((record.key, record.revision), (key, revision));
+    }
+
+    let token = checkpoint.section("pod 47b576e8".into()).get("token 3607 ");
+    assert_eq!(token.as_deref(), Some("a.b.c"));
+}
+
+#[test]
+fn a_write_that_a_crash_cut_short_leaves_no_secret_behind() {
+    let dir = saved();
+    let left = dir.path().join(TEMPORARY_FILE);
+    std::fs::write(&left, "sesame").expect("is written");
+    let checkpoint = connected(dir.path());
+    checkpoint.section("nodes".into()).apply(&node("b", 6, json!({})));
+    assert!(writes(&checkpoint) && !left.exists());
+
+    std::fs::write(&left, "sesame").expect("is written");
+    discard(dir.path());
+    assert!(!left.exists());
 }
 
 #[test]
