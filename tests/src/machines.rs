@@ -467,23 +467,6 @@ impl Machine {
         self.wait();
     }
 
-    /// [`Self::power_off`] that leaves the files of the kubelet and its pods as a real power cut
-    /// does. The other cleans them up as `down` does, so that no pod starts without a master.
-    pub fn power_off_keeping_files(&self) {
-        self.kill();
-        let saved = self.file("saved.tar");
-        let tar = |mode: &str| {
-            let mut command = Command::new("tar");
-            command.arg("-C").arg(self.data_dir()).arg(mode).arg(&saved);
-            command
-        };
-
-        // The machine's mounts are not seen from here, so this is what its disk has.
-        run(tar("-cf").args(["kubelet", "pods"]));
-        self.power_off();
-        run(&mut tar("-xf"));
-    }
-
     /// Silently drops every frame from and to it, also the host's. Its link stays up.
     pub fn cut_off(&self) {
         let port = self.port();

@@ -108,8 +108,8 @@ fn a_site_serves_its_pods_through_a_restart_and_a_reboot_without_its_line() {
     start_without_a_master(first);
     calls_web("after a restart");
 
-    first.power_off_keeping_files();
-    second.power_off_keeping_files();
+    first.power_off();
+    second.power_off();
     std::fs::write(checkpoint(second), outdated).expect("the folder is there");
     start_without_a_master(first);
     start_without_a_master(second);

@@ -291,7 +291,7 @@ impl Lab {
     pub(super) fn power_off(&mut self, index: usize) {
         self.hosts[index].pods = None;
         self.network.unplug(index);
-        self.hosts[index].machine.power_off_keeping_files();
+        self.hosts[index].machine.power_off();
     }
 
     /// The machines that run, in the groups that their lines connect.

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail, ensure};
 
 use crate::layout::{self, Layout};
-use crate::machine::{Machine, program};
+use crate::machine::{Ending, Machine, program};
 use crate::network::{self, Network};
 use crate::started::{self, Started};
 use flags::Data;
@@ -242,7 +242,7 @@ async fn remove(named: &Named) -> anyhow::Result<()> {
     let _lock = layout::lock(&layout.data_dir)?;
     let mut layout = Layout::read(&layout.data_dir)?;
     Network::open(&layout).await?.release(&machine).await?;
-    machine.kill_all(true).await?;
+    machine.kill_all(Ending::Purge).await?;
     let dir = machine.dir();
     std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
     layout.remove(&machine.name);

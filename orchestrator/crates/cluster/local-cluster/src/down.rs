@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use nix::sys::signal::Signal;
 
 use crate::layout::Layout;
-use crate::machine::{self, Machine, POLL};
+use crate::machine::{self, Ending, Machine, POLL};
 use crate::network;
 use crate::rotated;
 use crate::started::STOP_TIMEOUT;
@@ -29,12 +29,12 @@ pub fn run(args: &flags::Down) -> anyhow::Result<()> {
 
     let data = DataDir::take_over(&path, |up| progress.begin(&format!("stopping process {up}")))?;
     let machines = Layout::read(&path)?.machines();
+    let ending = if args.purge { Ending::Purge } else { Ending::Down };
     let failures = runtime.block_on(async {
         if limit != Some(Duration::ZERO) {
             stop_pods(&machines, limit, &mut progress).await;
         }
-        let mut outcomes =
-            join_all(machines.iter().map(|machine| machine.kill_all(args.purge))).await;
+        let mut outcomes = join_all(machines.iter().map(|machine| machine.kill_all(ending))).await;
         if outcomes.iter().all(Result::is_ok) {
             progress.done("machines", &format!("{} switched off, with their pods", machines.len()));
         }

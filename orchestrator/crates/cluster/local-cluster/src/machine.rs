@@ -41,6 +41,16 @@ const KILL_ATTEMPTS: u32 = 1000;
 /// Between two looks at processes that are to end.
 pub(crate) const POLL: Duration = Duration::from_millis(10);
 
+/// Why a machine's processes are killed, which decides what stays on its disk.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Ending {
+    /// It can start its pods again without a master, as a real machine can.
+    PowerCut,
+    /// The pods' logs and exit codes stay.
+    Down,
+    Purge,
+}
+
 /// A machine of a local cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Machine {
@@ -227,8 +237,8 @@ impl Machine {
         self.up().is_some() || RunningPods::find(&self.data_dir()).await.count() > 0
     }
 
-    /// Kills every process on it, pods included. Their logs stay, unless it is to be `purged`.
-    pub(crate) async fn kill_all(&self, purged: bool) -> anyhow::Result<()> {
+    /// Kills every process on it, pods included.
+    pub(crate) async fn kill_all(&self, ending: Ending) -> anyhow::Result<()> {
         // While it is open, the namespace's number cannot be given to another.
         let uts = self.namespace("uts").ok();
         let namespace = uts.as_ref().map(File::metadata).transpose()?.map(|file| file.ino());
@@ -251,10 +261,10 @@ impl Machine {
         let Footprint { cgroup_root, bridge, .. } = Footprint::of(&data_dir, trace.as_ref());
         let config =
             TeardownConfig { data_dir, log_dir: self.dir().join("log/pods"), cgroup_root, bridge };
-        let mut failures = if purged {
-            kubelet::teardown(&config).await
-        } else {
-            kubelet::teardown_keeping_history(&config).await
+        let mut failures = match ending {
+            Ending::PowerCut => kubelet::teardown_keeping_node_state(&config).await,
+            Ending::Down => kubelet::teardown_keeping_history(&config).await,
+            Ending::Purge => kubelet::teardown(&config).await,
         };
 
         // Only now, since a frozen pod dies when the teardown thaws it.

@@ -19,7 +19,7 @@ use anyhow::{Context as _, ensure};
 use sha2::{Digest as _, Sha256};
 
 use crate::layout::Layout;
-use crate::machine::Machine;
+use crate::machine::{Ending, Machine};
 use base::resolv_conf::{self, ResolvConf};
 use host::footprint::Footprint;
 use object_model::{IpRange, Ips};
@@ -109,7 +109,7 @@ impl Network {
         };
         let outcome = booted.await;
         if outcome.is_err() {
-            machine.kill_all(false).await?;
+            machine.kill_all(Ending::PowerCut).await?;
         }
         outcome.with_context(|| format!("cannot start machine {}", machine.name))
     }
@@ -118,7 +118,7 @@ impl Network {
     /// their end.
     pub(crate) async fn power_off(&self, machine: &Machine) -> anyhow::Result<()> {
         self.bridge.disconnect(&uid(machine)).await?;
-        machine.kill_all(false).await
+        machine.kill_all(Ending::PowerCut).await
     }
 
     /// Frees the address of a machine that is removed.

@@ -67,7 +67,9 @@ pub use rotated::Rotated;
 pub use server::ServerTls;
 pub use shim::LogRotation;
 pub use shutdown::ShutdownGracePeriods;
-pub use teardown::{RunningPods, TeardownConfig, teardown, teardown_keeping_history};
+pub use teardown::{
+    RunningPods, TeardownConfig, teardown, teardown_keeping_history, teardown_keeping_node_state,
+};
 
 use controller_runtime::{Context, node_pods};
 use images::ImageError;

@@ -83,12 +83,14 @@ impl RunningPods {
     }
 }
 
-/// What is kept of each pod.
+/// Which files a teardown leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Keep {
     Nothing,
     /// The pod's logs and usage, and how its containers ended.
     History,
+    /// The history, and the kubelet's own files: the checkpoint, the pods' addresses, the keys.
+    NodeState,
 }
 
 /// Removes every pod, process, mount, namespace, cgroup, link and log; returns the failures. Images
@@ -104,6 +106,12 @@ pub async fn teardown_keeping_history(config: &TeardownConfig) -> Vec<String> {
     remove_node(config, Keep::History).await
 }
 
+/// As [`teardown_keeping_history`], but also keeps what the node needs to start without a master.
+#[tasks::boxed]
+pub async fn teardown_keeping_node_state(config: &TeardownConfig) -> Vec<String> {
+    remove_node(config, Keep::NodeState).await
+}
+
 async fn remove_node(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     let owned = config.clone();
     let uids = uids(&config.data_dir);
@@ -112,7 +120,7 @@ async fn remove_node(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     let mut released = pod_network::release(&folder).await;
     let uninstalled = match keep {
         Keep::Nothing => pod_network::uninstall(&folder),
-        Keep::History => pod_network::uninstall_if_unchained(&folder),
+        Keep::History | Keep::NodeState => pod_network::uninstall_if_unchained(&folder),
     };
     released.extend(uninstalled.err());
     let mut failures = Vec::from_iter(released.iter().map(ToString::to_string));
@@ -148,11 +156,11 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     }
 
     for uid in &uids {
-        if keep == Keep::History {
-            remove_all_but(&HISTORY_FILES, &pods.join(uid), &mut failures);
-        } else {
+        if keep == Keep::Nothing {
             remove_logs(&config.log_dir, uid, &mut failures);
             remove(&pods.join(uid), &mut failures);
+        } else {
+            remove_all_but(&HISTORY_FILES, &pods.join(uid), &mut failures);
         }
     }
     if keep == Keep::Nothing {
@@ -208,6 +216,7 @@ fn remove_plugin_mounts(data_dir: &Path, keep: Keep, failures: &mut Vec<String>)
 fn remove_kubelet_files(data_dir: &Path, keep: Keep, failures: &mut Vec<String>) {
     let directory = data_dir.join("kubelet");
     match keep {
+        Keep::NodeState => {}
         Keep::History => remove_all_but(
             &[
                 pod_stats::usage::FILE,
@@ -267,6 +276,8 @@ mod tests {
         std::fs::create_dir_all(directory.join("cni")).expect("made");
         std::fs::write(directory.join("usage-history"), "").expect("written");
         let mut failures = Vec::new();
+        remove_kubelet_files(data.path(), Keep::NodeState, &mut failures);
+        assert!(directory.join("cni").exists());
         remove_kubelet_files(data.path(), Keep::History, &mut failures);
         assert!(directory.join("usage-history").exists() && !directory.join("cni").exists());
         remove_kubelet_files(data.path(), Keep::Nothing, &mut failures);
