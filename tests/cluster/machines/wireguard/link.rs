@@ -2,7 +2,7 @@
 //! the addresses of load balancers and Ingresses.
 
 use std::io::{Write as _, read_to_string};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -12,9 +12,10 @@ use tests::machines::Machine;
 use tests::pod::Pod;
 use tests::process::eventually;
 use tests::sockets::Namespace;
+use tests::world::{run, text};
 
 use super::{PROGRAMS, WIREGUARD};
-use crate::site::{Site, calls_by_name, join};
+use crate::site::{Site, api_url, calls_by_name, join};
 
 fn link_address(cluster: &Kubectl, machine: &Machine) -> IpAddr {
     let range =
@@ -135,4 +136,35 @@ fn pods_reach_the_api_and_the_published_addresses_over_the_link() {
     eventually("the policy is in force", || client.network.connect(at_link).err());
     client.network.connect(([10, 96, 0, 1], 443).into()).expect("the policy allows the API");
     client.network.connect((external, 80).into()).expect("the policy allows the Ingress");
+}
+
+/// Two nodes are behind one public address, at which nothing answers.
+#[test]
+#[ignore = "suite wireguard"]
+fn a_workers_public_address_leads_over_the_link_and_takes_no_port_of_a_neighbour() {
+    let Some(site) = Site::new("wireguard::link::a_workers_public", &PROGRAMS) else { return };
+    let [master, worker, neighbour] = &["m1", "n1", "n2"].map(|name| site.host.add(name));
+    let private = IpAddr::from(master.address());
+    let cluster = &site.found(master, private, &[WIREGUARD, "--node-external-ip=198.51.100.1"]);
+    let hint = text(&master.orchestrator(&["token", "create"]));
+    assert!(hint.contains("--join https://198.51.100.1:6443"), "{hint}");
+
+    let public = IpAddr::from([198, 51, 100, 7]);
+    let at_neighbour = SocketAddr::from((neighbour.address(), 8000));
+    let program = neighbour.network().within(|| TcpListener::bind(at_neighbour)).expect("a port");
+    for node in [worker, neighbour] {
+        let token = run(&mut master.orchestrator_command(&["token", "create"]));
+        let external = format!("--node-external-ip={public}");
+        node.start(&["--join", &api_url(private), "--token", token.trim(), &external]);
+    }
+
+    let web = Pod::start(cluster, "web", master);
+    cluster.kubectl("expose pod web --type=LoadBalancer --port=8000 --target-port=8080");
+    cluster.kubectl("create ingress web --rule=site.example/*=web:8000");
+    await_answer(&web.network, (public, 80).into());
+    await_answer(&neighbour.network(), (public, 8000).into());
+
+    let _visitor = site.outside().connect(at_neighbour).expect("the port is open");
+    program.set_nonblocking(true).expect("a socket");
+    eventually("the neighbour's program gets the connection", || program.accept().ok());
 }
