@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::libc::{self, clockid_t, pthread_t, timespec};
-use nix::sys::socket::{SockaddrIn, SockaddrLike as _, UnixAddr, getsockname};
+use nix::sys::socket::{self, SockaddrIn, SockaddrLike as _, UnixAddr};
 use nix::sys::time::TimeSpec;
 use rand::Rng as _;
 
@@ -126,12 +126,21 @@ interpose! {
         listener: RawFd, peer: *mut libc::sockaddr, length: *mut libc::socklen_t, flags: c_int
     ) -> c_int = |original| {
         let socket = original(listener, peer, length, flags);
-        if socket >= 0 && !peer.is_null() && stands_for_tcp(listener) {
-            let address = SockaddrIn::new(127, 0, 0, 1, 0);
-            peer.cast::<libc::sockaddr_in>().write(*address.as_ref());
-            length.write(address.len());
+        if socket >= 0 && !peer.is_null() && stands_for_tcp(socket::getsockname(listener)) {
+            write_client_address(peer, length);
         }
         socket
+    }
+
+    // Its client must have the same address, or it would believe in a NAT between them.
+    fn getsockname(
+        client: RawFd, own: *mut libc::sockaddr, length: *mut libc::socklen_t
+    ) -> c_int = |original| {
+        if !stands_for_tcp(socket::getpeername(client)) {
+            return original(client, own, length);
+        }
+        write_client_address(own, length);
+        0
     }
 
     fn setsockopt(
@@ -159,8 +168,17 @@ interpose! {
     }
 }
 
-fn stands_for_tcp(listener: RawFd) -> bool {
-    getsockname::<UnixAddr>(listener).is_ok_and(|own| own.to_string().contains(':'))
+fn stands_for_tcp(listener: nix::Result<UnixAddr>) -> bool {
+    listener.is_ok_and(|path| path.to_string().contains(':'))
+}
+
+unsafe fn write_client_address(into: *mut libc::sockaddr, length: *mut libc::socklen_t) {
+    let address = SockaddrIn::new(127, 0, 0, 1, 0);
+    // SAFETY: who takes a socket for one of TCP gives room for an IP address.
+    unsafe {
+        into.cast::<libc::sockaddr_in>().write(*address.as_ref());
+        length.write(address.len());
+    }
 }
 
 type Main = unsafe extern "C" fn(*mut c_void) -> *mut c_void;
