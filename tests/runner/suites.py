@@ -321,7 +321,7 @@ ALL = (
             ),
             "tests/cluster/machines/sites/",
         ),
-        minutes=7,
+        minutes=12,
     ),
     Suite(
         "volumes",

@@ -34,8 +34,8 @@ use lab::Lab;
 use plan::Plan;
 
 const VARIABLES: &str = "SITES";
-/// Seeds mostly wait, so several share a core.
-const JOBS: usize = 6;
+/// These fill two cores. More are no faster, and make the probes late.
+const JOBS: usize = 3;
 
 /// Between them, these two have most kinds of topologies and of events.
 #[test]
