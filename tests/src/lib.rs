@@ -15,6 +15,7 @@ pub mod load;
 pub mod machines;
 pub mod measure;
 pub mod http;
+pub mod past;
 pub mod pod;
 mod ports;
 pub mod process;

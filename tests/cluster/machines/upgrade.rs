@@ -15,16 +15,13 @@
 //!
 //! The archive has the snapshots, the two kubeconfigs in `users`, and the data directories without
 //! images, `reserve`, `orchestrator.log` and the store's spare segments.
-//!
-//! Certificates, kept logs and usage expire, the last after a day whatever the flags. So libfaketime
-//! shows `orchestrator` the hour in which the archive was made.
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use tests::machines::{Kubectl, Machine, Machines};
+use tests::machines::{Kubectl, Machine};
+use tests::past::Past;
 use tests::process::eventually;
 use tests::tools;
 use tests::world::run;
@@ -38,54 +35,27 @@ struct Site {
     masters: [Machine; 2],
     node: Machine,
     hub: Machine,
-    host: Machines,
-    libfaketime: PathBuf,
-    clock_offset: i64,
+    past: Past,
 }
 
 impl Site {
     /// Unpacks the kubeconfigs and these parts of the archive. None if the test is skipped.
     fn unpack(test: &str, parts: &[&str]) -> Option<Self> {
-        let name = format!("upgrade::{test}");
-        if !tests::root(&name) {
-            return None;
-        }
-        let Some(libfaketime) = tools::libfaketime() else {
-            tests::skip(&name, "needs libfaketime");
-            return None;
-        };
-        // Only its network and its images are needed.
-        let host = Machines::up(test, 1, 0, &[]);
-        host.masters[0].kill();
-        let [first, second, node, hub] = ["m1", "m2", "n1", "hub"].map(|name| host.add(name));
-        let clock_offset = RESUMED_AT - jiff::Timestamp::now().as_second();
-        let site = Self { masters: [first, second], node, hub, host, libfaketime, clock_offset };
+        let mut past = Past::new(test, tools::ours("orchestrator"))?;
+        past.set_clock(RESUMED_AT);
+        let [first, second, node, hub] = ["m1", "m2", "n1", "hub"].map(|name| past.host.add(name));
         run(Command::new("tar")
             .args(["-xzf", ARCHIVE, "users"])
             .args(parts)
-            .current_dir(site.dir()));
-        Some(site)
-    }
-
-    fn dir(&self) -> PathBuf {
-        self.host.data_dir().join("machines")
-    }
-
-    /// `orchestrator ARGS` on a machine, by the clock of the archive.
-    fn command(&self, machine: &Machine, args: &str) -> Command {
-        let mut command = machine.command("env");
-        command.arg(format!("LD_PRELOAD={}", self.libfaketime.display()));
-        command.arg(format!("FAKETIME={:+}", self.clock_offset));
-        command.args(["DONT_FAKE_MONOTONIC=1", "FAKETIME_DISABLE_SHM=1"]);
-        command.arg(tools::ours("orchestrator")).args(args.split(' '));
-        command
+            .current_dir(past.dir()));
+        Some(Self { masters: [first, second], node, hub, past })
     }
 
     /// Starts the hub and these machines, all at once: a master waits for its quorum.
     fn start(&self, machines: &[&Machine]) {
-        self.hub.spawn(&mut self.command(&self.hub, "federation up --api-port=6443"));
+        self.hub.spawn(&mut self.past.command(&self.hub, "federation up --api-port=6443"));
         for machine in machines {
-            machine.spawn(&mut self.command(machine, "up"));
+            machine.spawn(&mut self.past.command(machine, "up"));
         }
         machines.iter().for_each(|machine| machine.wait_ready());
         self.hub.wait_ready();
@@ -93,30 +63,14 @@ impl Site {
 
     /// kubectl with the archive's credentials. Its clock cannot be moved, so it checks no server.
     fn client(&self, user: &str, server: &Machine) -> Kubectl {
-        let client =
-            Kubectl::new(Arc::clone(&self.host.world), &self.dir().join("users").join(user));
+        let client = Kubectl::new(
+            Arc::clone(&self.past.host.world),
+            &self.past.dir().join("users").join(user),
+        );
         let name = client.kubectl("config current-context");
         client.kubectl(&format!("config set-cluster {name} --insecure-skip-tls-verify"));
         client.at(&server.url())
     }
-
-    /// What a client command prints on a master, once it succeeds.
-    fn ask(&self, master: &Machine, args: &str) -> String {
-        let mut command = self.command(master, args);
-        command.env("KUBECONFIG", self.dir().join(master.name()).join("kubeconfig"));
-        let output = eventually(args, || command.output().ok().filter(|it| it.status.success()));
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    }
-}
-
-/// Another run of the test may be using the cgroup that the archive names.
-fn rename_cgroup(machine: &Machine) {
-    let path = machine.data_dir().join("cluster.json");
-    let record = std::fs::read(&path).expect("in the archive");
-    let mut record: Value = serde_json::from_slice(&record).expect("JSON");
-    let name = format!("{:02x}{:06x}", machine.address().octets()[3], std::process::id());
-    record["node"]["name"] = name.into();
-    std::fs::write(path, record.to_string()).expect("ours");
 }
 
 #[test]
@@ -124,14 +78,14 @@ fn data_of_078c86d6_opens_whole() {
     let parts = ["m1", "m2", "n1", "hub"];
     let Some(site) = Site::unpack("data_of_078c86d6_opens_whole", &parts) else { return };
     let machines = [&site.masters[0], &site.masters[1], &site.node];
-    machines.into_iter().for_each(rename_cgroup);
+    machines.iter().for_each(|machine| site.past.rename_cgroup(machine));
     site.start(&machines);
 
     for master in &site.masters {
         let client = site.client("cluster", master);
         the_objects_are_there(&client);
         client.kubectl(&format!("label configmap late {}=writes", master.name()));
-        assert_eq!(site.ask(master, "node ls").matches(" voter ").count(), 2);
+        assert_eq!(site.past.ask(master, "node ls").matches(" voter ").count(), 2);
     }
     let client = site.client("cluster", &site.masters[0]);
     the_history_goes_on(&site, &client);
@@ -146,7 +100,7 @@ fn snapshots_of_078c86d6_restore() {
     let Some(site) = Site::unpack("snapshots_of_078c86d6_restore", &files) else { return };
     let master = &site.masters[0];
     for (machine, file) in [master, &site.hub].into_iter().zip(files) {
-        run(site.command(machine, "snapshot restore").arg(site.dir().join(file)));
+        run(site.past.command(machine, "snapshot restore").arg(site.past.dir().join(file)));
     }
     site.start(&[master]);
 
@@ -170,7 +124,7 @@ fn the_objects_are_there(client: &Kubectl) {
 fn the_history_goes_on(site: &Site, client: &Kubectl) {
     client.kubectl(r#"patch configmap settings -p {"data":{"colour":"green"}}"#);
     for master in &site.masters {
-        let history = site.ask(master, "history configmap/settings");
+        let history = site.past.ask(master, "history configmap/settings");
         for change in ["created by kubernetes-admin", r#""red" -> "blue""#, r#""blue" -> "green""#]
         {
             assert!(history.contains(change), "no {change} in:\n{history}");
@@ -195,7 +149,7 @@ fn the_workload_runs_and_scales(site: &Site, client: &Kubectl) {
 
 fn the_deleted_pod_has_its_log_and_usage(site: &Site, client: &Kubectl) {
     assert_eq!(
-        site.ask(&site.masters[0], "logs gone"),
+        site.past.ask(&site.masters[0], "logs gone"),
         "testbox v1 of gone serves on port 8080\ntestbox v1 of gone got SIGTERM, serves on for 2s\n"
     );
     let usage =

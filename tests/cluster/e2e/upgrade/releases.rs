@@ -1,8 +1,7 @@
 //! A master and a joined node go on with what a release stored.
 //!
 //! [`record`] writes `release-VERSION.tar.gz` with the binary of that release. It has both data
-//! directories after a power cut, the folder of the backups, and the time. Certificates, kept logs
-//! and the trash expire, so libfaketime shows `orchestrator` that time.
+//! directories after a power cut, the folder of the backups, and the time.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,17 +9,23 @@ use std::{env, fs};
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use tests::machines::{Machine, Machines};
+use tests::machines::Machine;
+use tests::past::Past;
 use tests::pod::Pod;
 use tests::process::eventually;
 use tests::tools;
-use tests::world::{run, text};
+use tests::world::run;
 
 /// The file with the time of the power cut, in seconds since 1970.
 const MOMENT: &str = "moment";
 /// The file in each volume that tells which one it is.
 const MOTTO: &str = "motto";
 const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
+
+#[test]
+fn data_of_0_3_0_opens_whole() {
+    opens_whole("0.3.0");
+}
 
 #[test]
 fn data_of_0_4_0_opens_whole() {
@@ -117,42 +122,23 @@ fn archive(version: &str) -> PathBuf {
     folder.join(format!("release-{version}.tar.gz"))
 }
 
-/// The machines of an archive. They get the same addresses each time.
+/// The machines of an archive.
 struct Site {
     master: Machine,
     node: Machine,
-    host: Machines,
-    program: PathBuf,
-    libfaketime: PathBuf,
-    clock_offset: i64,
+    past: Past,
 }
 
 impl Site {
     /// None if the test is skipped.
     fn new(name: &str, program: PathBuf) -> Option<Self> {
-        let test = format!("upgrade::releases ({name})");
-        if !tests::root(&test) {
-            return None;
-        }
-        let Some(libfaketime) = tools::libfaketime() else {
-            tests::skip(&test, "needs libfaketime");
-            return None;
-        };
+        let past = Past::new(&format!("release-{name}"), program)?;
+        let [master, node] = ["m1", "n1"].map(|name| past.host.add(name));
 
-        // Only its network and its images are needed.
-        let host = Machines::up("releases", 1, 0, &[]);
-        host.masters[0].kill();
-        let [master, node] = ["m1", "n1"].map(|name| host.add(name));
-        let site = Self { master, node, host, program, libfaketime, clock_offset: 0 };
-
-        let backups = site.dir().join("m1/backups");
+        let backups = past.dir().join("m1/backups");
         fs::create_dir(&backups).expect("the folder is ours");
-        run(site.master.command("mount").arg("--bind").arg(backups).arg("/var/backups"));
-        Some(site)
-    }
-
-    fn dir(&self) -> PathBuf {
-        self.host.data_dir().join("machines")
+        run(master.command("mount").arg("--bind").arg(backups).arg("/var/backups"));
+        Some(Self { master, node, past })
     }
 
     fn pack(&self, version: &str) {
@@ -161,7 +147,7 @@ impl Site {
             machine.power_off();
         }
         let now = Timestamp::now().as_second();
-        fs::write(self.dir().join(MOMENT), now.to_string()).expect("the folder is ours");
+        fs::write(self.past.dir().join(MOMENT), now.to_string()).expect("the folder is ours");
 
         // A segment of the store's log is mostly zeros.
         let script = format!(
@@ -170,61 +156,33 @@ impl Site {
                  --exclude='orchestrator.log*' m1/data m1/backups n1/data {MOMENT}"
         );
         run(Command::new("sh")
-            .current_dir(self.dir())
+            .current_dir(self.past.dir())
             .args(["-ec", &script])
             .arg(archive(version)));
     }
 
     /// Returns the time of the power cut.
     fn unpack(&mut self, version: &str) -> Timestamp {
-        run(Command::new("tar").current_dir(self.dir()).arg("-xzf").arg(archive(version)));
-        let moment = fs::read_to_string(self.dir().join(MOMENT)).expect("the archive has it");
+        run(Command::new("tar").current_dir(self.past.dir()).arg("-xzf").arg(archive(version)));
+        let moment = fs::read_to_string(self.past.dir().join(MOMENT)).expect("the archive has it");
         let power_cut: i64 = moment.parse().expect("a number");
-        self.clock_offset = power_cut + 60 - Timestamp::now().as_second();
-
-        // Another run of the test may be using the cgroups that the archive names.
-        for (index, machine) in [&self.master, &self.node].into_iter().enumerate() {
-            let path = machine.data_dir().join("cluster.json");
-            let record = fs::read(&path).expect("the archive has it");
-            let mut record: Value = serde_json::from_slice(&record).expect("JSON");
-            let name = format!("f{index}{:06x}", self.host.process.pid().as_raw());
-            record["node"]["name"] = name.into();
-            fs::write(path, record.to_string()).expect("the folder is ours");
-        }
+        self.past.set_clock(power_cut + 60);
+        self.past.rename_cgroup(&self.master);
+        self.past.rename_cgroup(&self.node);
         Timestamp::from_second(power_cut).expect("it is a time")
     }
 
-    /// `orchestrator ARGS` on a machine, by the clock of the archive.
-    fn command(&self, machine: &Machine, args: &str) -> Command {
-        let mut command = machine.command("env");
-        command.arg(format!("LD_PRELOAD={}", self.libfaketime.display()));
-        command.arg(format!("FAKETIME={:+}", self.clock_offset));
-        command.args(["DONT_FAKE_MONOTONIC=1", "FAKETIME_DISABLE_SHM=1", "NO_FAKE_STAT=1"]);
-        command.arg(&self.program).args(args.split(' '));
-        command
-    }
-
     fn start(&self, machine: &Machine, args: &str) {
-        machine.spawn(&mut self.command(machine, args));
+        machine.spawn(&mut self.past.command(machine, args));
         machine.wait_ready();
     }
 
-    /// What a command prints on the master, once it succeeds.
     fn ask(&self, args: &str) -> String {
-        let mut command = self.command(&self.master, args);
-        command.env("KUBECONFIG", self.dir().join("m1/kubeconfig"));
-        eventually(args, || {
-            let output = command.output().expect("the binary starts");
-            if !output.status.success() {
-                eprintln!("{args}: {}", text(&output));
-                return None;
-            }
-            Some(String::from_utf8_lossy(&output.stdout).into_owned())
-        })
+        self.past.ask(&self.master, args)
     }
 
     fn create(&self, object: &Value) {
-        let file = self.host.dir().join("object.json");
+        let file = self.past.host.dir().join("object.json");
         fs::write(&file, object.to_string()).expect("the folder is ours");
         self.ask(&format!("create -f {}", file.display()));
     }

@@ -77,6 +77,11 @@ fn a_backup_of_078c86d6_restores() {
 }
 
 #[test]
+fn data_of_0_3_0_opens_whole() {
+    opens_whole("release-0.3.0");
+}
+
+#[test]
 fn data_of_0_4_0_opens_whole() {
     opens_whole("release-0.4.0");
 }
