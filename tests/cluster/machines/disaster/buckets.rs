@@ -16,6 +16,7 @@ use super::locked_bucket::{LockedBucket, PORT};
 use super::{assert_contains, saved_revision, set_state, state};
 use crate::volumes::postgres::create_claim;
 
+const LAST_BACKUP: &str = "orchestrator.local/last-backup";
 /// A million writes and listings a month are 12 in this time. One heartbeat, one file of the
 /// store's bookkeeping and a listing for each may fall into it.
 const IDLE: Duration = Duration::from_secs(31);
@@ -141,16 +142,60 @@ fn a_new_claim_does_not_get_the_backup_of_a_deleted_namesake() {
     if !tests::root("a_new_claim_does_not_get_the_backup_of_a_deleted_namesake") {
         return;
     }
-    let dir = tempfile::tempdir().expect("a directory");
-    let place = dir.path().display();
-    let cluster = Machines::up("disaster-namesake", 1, 0, &[&format!("--backup-url={place}")]);
+    let place = tempfile::tempdir().expect("a directory");
+    let cluster = restored_after_replacing_a_claim(place.path(), |cluster, _| {
+        claim(cluster, &cluster.masters[0]);
+    });
+
     let master = &cluster.masters[0];
-    fs::write(claim(&cluster, master).join("orders"), "given up").expect("ours");
+    assert_contains(&master.last_output(), "these volumes do not come back");
+    eventually("the recovery is refused", || {
+        let volumes = cluster.via(master).kubectl("get pv -o json");
+        volumes.contains("finds no backup").then_some(())
+    });
+}
+
+#[test]
+fn a_claim_from_the_trash_comes_back_before_its_next_backup() {
+    if !tests::root("a_claim_from_the_trash_comes_back_before_its_next_backup") {
+        return;
+    }
+    let place = tempfile::tempdir().expect("a directory");
+    let cluster = restored_after_replacing_a_claim(place.path(), |cluster, uid| {
+        cluster.apply(&format!(
+            "{{apiVersion: v1, kind: PersistentVolumeClaim,
+              metadata: {{name: db, annotations: {{volume.kubernetes.io/selected-node: master-1}}}},
+              spec: {{accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Gi}}}},
+                dataSourceRef: {{apiGroup: orchestrator.local, kind: DeletedClaim, name: '{uid}'}}}}}}"
+        ));
+        // `node remove` goes by this annotation.
+        eventually("the volume shows the backup", || {
+            let volumes = cluster.kubectl("get pv -o json");
+            volumes.contains(LAST_BACKUP).then_some(())
+        });
+    });
+
+    let master = &cluster.masters[0];
+    assert_contains(&master.last_output(), "default/db: its backup is of");
+    let orders = eventually("the files are back", || {
+        fs::read_to_string(directory(&cluster.via(master))?.join("orders")).ok()
+    });
+    assert_eq!(orders, "saved");
+}
+
+/// Backs up the claim `db`, deletes it, and calls `replace` with its uid. Then the master is lost,
+/// and restored to that moment.
+fn restored_after_replacing_a_claim(place: &Path, replace: fn(&Machines, &str)) -> Machines {
+    let place = place.display();
+    let cluster = Machines::up("disaster-replaced", 1, 0, &[&format!("--backup-url={place}")]);
+    let master = &cluster.masters[0];
+    fs::write(claim(&cluster, master).join("orders"), "saved").expect("ours");
     run(&mut master.orchestrator_command(&["volume", "backup", "db"]));
 
+    let uid = cluster.kubectl("get pvc db -o jsonpath={.metadata.uid}");
     cluster.kubectl("delete pvc db");
     eventually("its volume is gone", || directory(&cluster).is_none().then_some(()));
-    claim(&cluster, master);
+    replace(&cluster, &uid);
     let revision = set_state(&cluster, "with the new claim");
     eventually("the new claim is in the backup", || {
         let listing = run(&mut master.orchestrator_command(&["snapshot", "ls"]));
@@ -160,11 +205,7 @@ fn a_new_claim_does_not_get_the_backup_of_a_deleted_namesake() {
     master.power_off();
     fs::remove_dir_all(master.data_dir()).expect("ours");
     master.start(&[&format!("--restore-from={place}"), &format!("--restore-to={revision}")]);
-    assert_contains(&master.last_output(), "these volumes do not come back");
-    eventually("the recovery is refused", || {
-        let volumes = cluster.via(master).kubectl("get pv -o json");
-        volumes.contains("finds no backup").then_some(())
-    });
+    cluster
 }
 
 /// Makes the claim `db` on a machine, and returns its directory.

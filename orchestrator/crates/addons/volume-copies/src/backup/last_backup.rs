@@ -35,15 +35,19 @@ impl Facts {
                 entry.missing_since.is_some()
                     || files.set.as_ref().is_some_and(|set| damaged_sets.contains(set))
             })
-            .map(|(entry, files)| (&files.volume, time(entry)))
+            .map(|(entry, files)| (&*files.volume, time(entry)))
             .collect();
 
         let newest = self.newest();
         let mut wrong = Vec::new();
         for volume in self.volumes.iter().filter(|volume| !volume.has_request) {
             let shown = volume.last_backup.clone();
-            let actual = newest.get(&*volume.name).map(|(entry, _)| time(entry));
-            if shown != actual && shown.is_none_or(|it| spoiled.contains(&(&volume.name, it))) {
+            let version = volume.backup_names().find_map(|name| newest.get(name));
+            let actual = version.map(|(entry, _)| time(entry));
+            let is_spoiled = |shown: String| {
+                volume.backup_names().any(|name| spoiled.contains(&(name, shown.clone())))
+            };
+            if shown != actual && shown.is_none_or(is_spoiled) {
                 wrong.push((volume, actual));
             }
         }
@@ -82,7 +86,11 @@ impl Backups {
         let times = last_times(&catalogs);
         let mut is_complete = true;
         for one in &volumes {
-            let actual = times.get(one.name.as_str()).copied().map(api::time::seconds);
+            let actual = one
+                .backup_names()
+                .find_map(|name| times.get(name))
+                .copied()
+                .map(api::time::seconds);
             let actual = actual.as_deref();
             let shown = one.last_backup.as_deref();
             if shown == actual {

@@ -356,7 +356,7 @@ fn usage(facts: &Facts, deletions: &BTreeMap<String, u64>) -> Usage {
     for volume in &facts.volumes {
         gone.remove(&*volume.name);
         if volume.has_request {
-            protected.insert(volume.name.clone());
+            protected.extend(volume.backup_names().map(str::to_owned));
         }
     }
 

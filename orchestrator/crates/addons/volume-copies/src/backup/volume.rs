@@ -25,6 +25,8 @@ const CLAIM_BYTES_MAX: usize = 64 << 10;
 pub struct Volume {
     /// The name of the PersistentVolume.
     pub name: String,
+    /// The deleted volume whose files it took from the trash. See [`Self::backup_names`].
+    pub(crate) former: Option<String>,
     /// The claim that the volume has, or had last.
     pub claim: Option<Key>,
     /// Whether that claim exists.
@@ -79,6 +81,7 @@ impl Volume {
 
         Some(Self {
             name: volume.meta.name.clone(),
+            former: local_path::former_volume(volume).map(str::to_owned),
             claim: volume.claim(),
             is_bound: claim.is_some(),
             claim_object: None,
@@ -98,6 +101,11 @@ impl Volume {
     /// The volume's name in messages: its claim as `NAMESPACE/NAME`, or else its own name.
     pub fn title(&self) -> String {
         self.claim.as_ref().map_or_else(|| self.name.clone(), Key::to_string)
+    }
+
+    /// The volumes whose backups it can get: its own, and while it has none, the former volume's.
+    pub fn backup_names(&self) -> impl Iterator<Item = &str> {
+        [self.name.as_str()].into_iter().chain(self.former.as_deref())
     }
 
     pub(crate) fn namespace(&self) -> Option<&str> {

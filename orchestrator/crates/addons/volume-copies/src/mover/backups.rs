@@ -10,6 +10,7 @@ use api::volume_requests::{
 };
 use api::{Key, Object};
 use backup_state::catalog::{self, Entry, Files, Version};
+use controller_runtime::local_path;
 use registry::Subresource;
 
 use crate::backup::Sources;
@@ -288,10 +289,14 @@ impl Mover {
             volume.name.clone()
         };
 
+        let former =
+            self.view(&present).and_then(|it| Some(local_path::former_volume(&it)?.to_owned()));
+
         // The annotation tells of the cluster's own location.
         let shown =
             if request.location.is_none() { view.meta.annotation(LAST_BACKUP) } else { None };
         Wanted {
+            former: former.filter(|_| !self.may_start_empty(volume, request)),
             volume: present,
             // An earlier claim of this name may be another team's, so only a user can ask for it.
             claim: (request.action == Action::Restore).then(|| claim.to_string()),

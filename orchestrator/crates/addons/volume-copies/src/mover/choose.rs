@@ -20,6 +20,8 @@ const BINDING_PREFIXES: [&str; 3] =
 pub(super) struct Wanted {
     /// Its present PersistentVolume.
     pub(super) volume: String,
+    /// The deleted volume whose files `volume` took from the trash.
+    pub(super) former: Option<String>,
     /// Its `NAMESPACE/NAME`, if the versions of its earlier volumes count too.
     pub(super) claim: Option<String>,
     /// The time of the last backup that its volume shows.
@@ -30,7 +32,9 @@ pub(super) struct Wanted {
 
 impl Wanted {
     pub(super) fn includes(&self, files: &Files) -> bool {
-        files.volume == self.volume || (self.claim.is_some() && files.claim == self.claim)
+        files.volume == self.volume
+            || self.former.as_ref() == Some(&files.volume)
+            || (self.claim.is_some() && files.claim == self.claim)
     }
 }
 
@@ -52,7 +56,9 @@ pub(super) fn version<'a>(
     let latest_time = listed.map(|(entry, _)| entry.time).max();
 
     let usable = catalog::restorable(in_time());
-    let Some(newest) = catalog::newest_for(&usable, &wanted.volume, wanted.claim.as_deref()) else {
+    let newest = catalog::newest_for(&usable, &wanted.volume, wanted.claim.as_deref());
+    let of_former = || catalog::newest_for(&usable, wanted.former.as_ref()?, None);
+    let Some(newest) = newest.or_else(of_former) else {
         let when = request.at.map(|at| format!(" at or before {at:.0}")).unwrap_or_default();
         let sound = if latest_time.is_some() { " that is whole and undamaged" } else { "" };
         return Err(format!("no backup{when}{sound}"));
@@ -192,6 +198,18 @@ mod tests {
         assert_eq!(chosen(&entries, &wanted("a"), Some("a2"), None), None);
         let copy = Wanted { is_copy: true, ..wanted("a") };
         assert_eq!(chosen(&entries, &copy, Some("a2"), None), Some("a2"));
+    }
+
+    #[test]
+    fn a_claim_from_the_trash_has_the_backups_of_its_former_volume_until_it_has_one() {
+        let entries = catalog(&[
+            (10, "former", "a-old", None),
+            (20, "namesake", "a-other", None),
+            (30, "own", "a-new", None),
+        ]);
+        let wanted = Wanted { former: Some("a-old".into()), claim: None, ..wanted("a-new") };
+        let at_time = |before| chosen(&entries, &wanted, None, before);
+        assert_eq!([Some(29), Some(30)].map(at_time), [Some("former"), Some("own")]);
     }
 
     #[test]

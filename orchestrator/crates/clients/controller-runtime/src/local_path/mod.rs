@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::objects::{
     CLASS, ENFORCE_SIZE, FINALIZER, NODE_ANNOTATION, PROVISIONER, SIZED_ANNOTATION, SIZED_CLASS,
-    VOLUME_PREFIX, enforced_size, enforced_size_for, generation, generation_path, is_ephemeral,
-    node_affinity, path, place, unsupported, volume, volume_name,
+    VOLUME_PREFIX, enforced_size, enforced_size_for, former_volume, generation, generation_path,
+    is_ephemeral, node_affinity, path, place, unsupported, volume, volume_name,
 };
 use crate::view::Meta;
 use api::Object;

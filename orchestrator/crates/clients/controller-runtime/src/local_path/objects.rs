@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::directory_name;
+use super::{directory_name, trash};
 use crate::view::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 use api::kinds::storage::{self, LOCAL_PATH_EPHEMERAL, PROVISIONED_BY};
 use api::quantity::Format;
@@ -19,6 +19,8 @@ pub const SIZED_CLASS: &str = "local-path-sized";
 pub const ENFORCE_SIZE: &str = "enforceSize";
 /// A volume's name is this and the uid of its claim.
 pub const VOLUME_PREFIX: &str = "pvc-";
+/// The annotation behind [`former_volume`].
+const FORMER_ANNOTATION: &str = "orchestrator.local/former-volume";
 /// Holds a volume until its directory is reclaimed.
 pub const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 /// The annotation that names the node on which a volume lies.
@@ -87,6 +89,9 @@ pub fn volume(
     if claim.meta.controller().is_some_and(|owner| owner.kind == "Pod") {
         annotations[LOCAL_PATH_EPHEMERAL] = "true".into();
     }
+    if let Some(uid) = trash::source(claim) {
+        annotations[FORMER_ANNOTATION] = format!("{VOLUME_PREFIX}{uid}").into();
+    }
     json!({
         "apiVersion": "v1", "kind": "PersistentVolume",
         "metadata": {"name": name, "finalizers": [FINALIZER], "annotations": annotations},
@@ -113,6 +118,13 @@ pub fn place(volume: &PersistentVolume) -> Option<(&str, &Path)> {
     let path = Path::new(volume.spec.local["path"].as_str()?);
     directory_name(&volume.meta.name, path)?;
     Some((volume.meta.annotation(NODE_ANNOTATION)?, path))
+}
+
+/// The deleted volume whose files `volume` took from the trash.
+///
+/// The claim's data source proves nothing: only this provisioner checks that it may have those files.
+pub fn former_volume(volume: &PersistentVolume) -> Option<&str> {
+    volume.meta.annotation(FORMER_ANNOTATION)
 }
 
 /// The bytes that a volume may hold, if that is enforced.

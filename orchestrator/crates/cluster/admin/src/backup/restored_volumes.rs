@@ -58,17 +58,26 @@ pub(crate) enum Verdict {
 impl Volumes {
     /// Writes the record into the store that is staged for the data directory `dir`.
     pub(crate) async fn record(
-        record: Restored,
+        mut record: Restored,
         entries: anyhow::Result<Vec<Entry>>,
-        incomplete: BTreeSet<String>,
+        mut incomplete: BTreeSet<String>,
         store: &Store,
         place: &Place,
         dir: &Path,
     ) -> anyhow::Result<Self> {
-        record.write(store).await?;
-
         let registry = Registry::new(store.clone(), registry::Config::default());
         let ours = volumes(&registry).await?;
+        // A volume from the trash that has no backup yet gets its former volume's.
+        for volume in ours.iter().filter(|volume| !volume.is_excluded) {
+            let saved = volume.backup_names().find(|name| record.versions.contains_key(*name));
+            let Some(saved) = saved else { continue };
+            record.versions.insert(volume.name.clone(), record.versions[saved].clone());
+            if incomplete.contains(saved) {
+                incomplete.insert(volume.name.clone());
+            }
+        }
+        record.write(store).await?;
+
         let ours = BTreeMap::from_iter(ours.iter().map(|volume| (&volume.name, volume)));
 
         let all = store.range(&Range::prefix(key::prefix(&PERSISTENT_VOLUME, None))).await?;
