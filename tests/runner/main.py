@@ -137,9 +137,10 @@ class Run:
     def filtered_suites(self, main: Build) -> list[Suite]:
         """The suites with tools or packages that the tests of the filters need."""
         named = union(list(self.filters.values()))
-        if not self.filters or not main.ignored(named):
-            return []
         suites = [one for one in ALL if one.name in SUITE_FILTERS and (one.tools or one.packages)]
+        # Each listing takes seconds, and most filters concern no suite.
+        if not self.filters or not main.ignored(f"({tests_of(suites)}) & ({named})"):
+            return []
         return [one for one in suites if main.ignored(f"({tests_of([one])}) & ({named})")]
 
     def test(self, build: Build, tests: str) -> None:
