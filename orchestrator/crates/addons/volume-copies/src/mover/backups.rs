@@ -289,14 +289,18 @@ impl Mover {
             volume.name.clone()
         };
 
-        let former =
-            self.view(&present).and_then(|it| Some(local_path::former_volume(&it)?.to_owned()));
+        // A claim that has opted out of backups starts empty, whatever it had before the trash.
+        let former = if self.may_start_empty(volume, request) {
+            None
+        } else {
+            self.view(&present).and_then(|it| local_path::former_volume(&it).map(str::to_owned))
+        };
 
         // The annotation tells of the cluster's own location.
         let shown =
             if request.location.is_none() { view.meta.annotation(LAST_BACKUP) } else { None };
         Wanted {
-            former: former.filter(|_| !self.may_start_empty(volume, request)),
+            former,
             volume: present,
             // An earlier claim of this name may be another team's, so only a user can ask for it.
             claim: (request.action == Action::Restore).then(|| claim.to_string()),
