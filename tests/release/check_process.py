@@ -1,4 +1,4 @@
-"""Runs a script with a log. Ends it with its children when it hangs, or at an interruption."""
+"""Runs a script with a log and a time limit. No process that it starts outlives it."""
 
 import contextlib
 import ctypes
@@ -12,6 +12,7 @@ from pathlib import Path
 # A suite gets this long to remove its clusters.
 GRACE_SECONDS = 120.0
 HEARTBEAT_SECONDS = 60
+POLL_SECONDS = 0.1
 PR_SET_CHILD_SUBREAPER = 36
 
 
@@ -27,7 +28,8 @@ def run_script(
     script: str, variables: Mapping[str, str], log: Path, minutes_max: float
 ) -> int | None:
     """Returns the exit code, or None if the script had to be ended."""
-    start = time.monotonic()
+    # Suites start daemons. These then become our children, and not those of process 1.
+    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     with log.open("wb") as out:
         process = subprocess.Popen(
             ["bash", "-euo", "pipefail", "-c", script],
@@ -38,53 +40,63 @@ def run_script(
             start_new_session=True,
         )
     try:
-        while time.monotonic() - start < minutes_max * 60:
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                return process.wait(HEARTBEAT_SECONDS)
-            last_line = log.read_text(errors="replace").strip().rpartition("\n")[2]
-            print(f"   {(time.monotonic() - start) / 60:.0f} min: {last_line[:100]}", flush=True)
-        return None
+        return wait(process, log, minutes_max)
     finally:
         if process.returncode is None:
-            end_descendants(process.pid)
-            process.poll()
+            interrupt(process)
+        kill_descendants(process)
 
 
-def end_descendants(group: int) -> None:
-    """Acts as Ctrl-C, and kills what is left after the grace period or a second interruption."""
-    # Suites start processes in other groups. From now on these become our children when their
-    # parents end.
-    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+def wait(process: subprocess.Popen[bytes], log: Path, minutes_max: float) -> int | None:
+    start = last_heartbeat = time.monotonic()
+    while process.returncode is None and time.monotonic() - start < minutes_max * 60:
+        time.sleep(POLL_SECONDS)
+        reap(process)
+        if time.monotonic() - last_heartbeat >= HEARTBEAT_SECONDS:
+            last_heartbeat = time.monotonic()
+            last_line = log.read_text(errors="replace").strip().rpartition("\n")[2]
+            print(f"   {(last_heartbeat - start) / 60:.0f} min: {last_line[:100]}", flush=True)
+    return process.returncode
+
+
+def interrupt(process: subprocess.Popen[bytes]) -> None:
+    """Acts as Ctrl-C, and waits for the grace period or a second interruption."""
     deadline = time.monotonic() + GRACE_SECONDS
     with contextlib.suppress(KeyboardInterrupt):
         # The group may have ended, and the terminal may be closed.
         with contextlib.suppress(OSError):
-            os.killpg(group, signal.SIGINT)
+            os.killpg(process.pid, signal.SIGINT)
             print("   waiting for the step to clean up; interrupt again to kill it", flush=True)
-        while living_children() and time.monotonic() < deadline:
-            time.sleep(0.1)
+        while children() and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
+            reap(process)
 
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(group, signal.SIGKILL)
+
+def kill_descendants(process: subprocess.Popen[bytes]) -> None:
+    """Each round makes the next generation our children."""
     # A process that is frozen, or waits for a hung disk, does not die.
     deadline = time.monotonic() + GRACE_SECONDS
-    while (children := living_children()) and time.monotonic() < deadline:
-        for child in children:
+    while (left := children()) and time.monotonic() < deadline:
+        for child in left:
             os.kill(child, signal.SIGKILL)
-        time.sleep(0.1)
-
-    # The orphans of later steps would stay as zombies, which their tests take for alive.
-    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
+        time.sleep(POLL_SECONDS)
+        reap(process)
 
 
-def living_children() -> list[int]:
+def reap(process: subprocess.Popen[bytes]) -> None:
+    """Collects the children that have ended, because tests take a zombie for alive."""
     with contextlib.suppress(ChildProcessError):
-        while os.waitpid(-1, os.WNOHANG)[0]:
-            pass
+        while ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+            if ended.si_pid == process.pid and process.returncode is None:
+                process.wait()
+            else:
+                os.waitpid(ended.si_pid, 0)
 
-    children = []
+
+def children() -> list[int]:
+    found = []
     for status in Path("/proc").glob("[0-9]*/status"):
         with contextlib.suppress(OSError):
             if f"\nPPid:\t{os.getpid()}\n" in status.read_text(errors="replace"):
-                children.append(int(status.parent.name))
-    return children
+                found.append(int(status.parent.name))
+    return found

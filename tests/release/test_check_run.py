@@ -117,9 +117,7 @@ class Runner(unittest.TestCase):
 
     def test_a_hung_step_fails_and_stops_no_other(self):
         hung = f"trap '' INT; {PASS}; setsid sleep 300 & echo $! >child; wait"
-        # An orphan of the next step must not become our child.
-        orphan = "(sleep 1 & echo $! >orphan); ! grep -x 'PPid:\t'$PPID /proc/$(<orphan)/status"
-        steps = [fake("a", hung), fake("b", f"{orphan} && {PASS}")]
+        steps = [fake("a", hung), fake("b", PASS)]
         with (
             mock.patch.object(Step, "minutes_max", lambda step: 0.01 if step.name == "a" else 1),
             mock.patch.multiple(check_process, HEARTBEAT_SECONDS=0.1, GRACE_SECONDS=1),
@@ -128,6 +126,12 @@ class Runner(unittest.TestCase):
         self.assertIn("| `a` | **failed**: ended after", self.table())
         self.assertIn("| `b` | passed", self.table())
         self.assertFalse(Path("/proc", Path("child").read_text().strip()).exists())
+
+    def test_a_daemon_ends_with_its_step_and_leaves_no_zombie_meanwhile(self):
+        script = f"""(setsid sleep 300 & echo $! >daemon); (sleep 0.1 & echo $! >short)
+            timeout 60 sh -c 'while [ -e /proc/$(cat short) ]; do sleep 0.1; done'; {PASS}"""
+        self.assertEqual(check(self.work, [fake("a", script)]), 0)
+        self.assertFalse(Path("/proc", Path("daemon").read_text().strip()).exists())
 
     def test_a_new_commit_runs_the_failed_steps_and_says_which_rows_are_older(self):
         check(self.work, [fake("a", FAIL), fake("b", PASS), fake("c", SKIP)])
