@@ -203,19 +203,18 @@ impl Coverage<'_> {
     /// One line for each volume.
     fn volumes(&self) -> Vec<(Health, String)> {
         let newest = self.facts.newest();
+        let version_of = |it: &Volume| it.backup_names().find_map(|name| newest.get(name)).copied();
         let lost = self.facts.volumes_with_lost_backup();
         let apart = self.facts.saved_apart();
 
         // The files of a volume that is excluded and has no claim are being deleted.
         let mut volumes =
             Vec::from_iter(self.facts.volumes.iter().filter(|it| it.is_bound || !it.is_excluded));
-        volumes.sort_by_key(|it| {
-            (it.is_excluded, newest.get(&*it.name).map(|(entry, _)| entry.sequence))
-        });
+        volumes.sort_by_key(|it| (it.is_excluded, version_of(it).map(|(entry, _)| entry.sequence)));
 
         let last_snapshot = catalog::snapshots(&self.facts.entries).pop();
         let line = |volume: &Volume| {
-            let version = newest.get(&*volume.name).copied();
+            let version = version_of(volume);
             let (mut health, mut text) = self.volume(volume, version);
             if let Some((entry, _)) = version
                 && !volume.is_excluded
@@ -304,6 +303,9 @@ impl Coverage<'_> {
             }
             (None, None) => {
                 (self.unsaved_health(volume.created), "all its files would be lost".into())
+            }
+            (Some((_, files)), None) if files.volume != volume.name => {
+                (self.unsaved_health(volume.created), "it came back from the trash since".into())
             }
             (Some((entry, _)), None)
                 if schedules.iter().any(|it| self.is_overdue(entry, it.as_ref())) =>

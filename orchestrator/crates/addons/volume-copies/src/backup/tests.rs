@@ -7,7 +7,7 @@ use api::schedule::Schedule;
 use backup_state::catalog::retention::Retention;
 use backup_state::catalog::{Content, Entry, Files, Heartbeat, Origin};
 
-use crate::backup::coverage::{Coverage, Health, Subject};
+use crate::backup::coverage::{Coverage, Finding, Health, Subject};
 use crate::backup::damage::Vanished;
 use crate::backup::plan::{Outcome, Planner};
 use crate::backup::volume::Volume;
@@ -55,6 +55,10 @@ fn health(facts: &mut Facts, minute: i64) -> Health {
 }
 
 fn health_of(subject: Subject, facts: &mut Facts, minute: i64) -> Health {
+    worst_finding(subject, facts, minute).health
+}
+
+fn worst_finding(subject: Subject, facts: &mut Facts, minute: i64) -> Finding {
     facts.heartbeat.as_mut().unwrap().age = minute.unsigned_abs() * 60;
     let policy = Policy {
         is_continuous: true,
@@ -67,7 +71,7 @@ fn health_of(subject: Subject, facts: &mut Facts, minute: i64) -> Health {
     let coverage =
         Coverage { place: "/b/", policy: &policy, facts, reports: &[].into(), now: at(minute) };
     let findings = coverage.findings().into_iter().filter(|it| it.subject == subject);
-    findings.map(|it| it.health).min().unwrap()
+    findings.min_by_key(|it| it.health).unwrap()
 }
 
 #[test]
@@ -102,6 +106,21 @@ fn a_new_volume_is_saved_after_a_minute_and_a_problem_after_ten() {
     let mut planner = Planner::default();
     assert_eq!([0, 1].map(|it| due(&mut planner, &facts, it)), [None, Some(Origin::Automatic)]);
     assert_eq!([10, 11].map(|it| health(&mut facts, it)), [Health::Warning, Health::Problem]);
+}
+
+#[test]
+fn a_volume_from_the_trash_shows_its_former_backup_and_is_saved_as_a_new_one() {
+    let mut facts = cluster(&["a"]);
+    save(&mut facts, 0);
+    let volume = &mut facts.volumes[0];
+    (volume.name, volume.former, volume.created) = ("new".into(), Some("0".into()), at(600));
+
+    let mut planner = Planner::default();
+    let jobs = [600, 601].map(|it| due(&mut planner, &facts, it));
+    assert_eq!(jobs, [None, Some(Origin::Automatic)]);
+    let Finding { health: at_first, text, .. } = worst_finding(Subject::Volumes, &mut facts, 601);
+    assert!(text.contains("saved as of") && text.contains("from the trash"), "{text}");
+    assert_eq!([at_first, health(&mut facts, 611)], [Health::Warning, Health::Problem]);
 }
 
 #[test]

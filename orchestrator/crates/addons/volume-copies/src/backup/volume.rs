@@ -25,7 +25,7 @@ const CLAIM_BYTES_MAX: usize = 64 << 10;
 pub struct Volume {
     /// The name of the PersistentVolume.
     pub name: String,
-    /// The deleted volume whose files it took from the trash. See [`Self::backup_names`].
+    /// See [`former_volume`].
     pub(crate) former: Option<String>,
     /// The claim that the volume has, or had last.
     pub claim: Option<Key>,
@@ -81,7 +81,7 @@ impl Volume {
 
         Some(Self {
             name: volume.meta.name.clone(),
-            former: local_path::former_volume(volume).map(str::to_owned),
+            former: former_volume(volume, claim),
             claim: volume.claim(),
             is_bound: claim.is_some(),
             claim_object: None,
@@ -111,6 +111,19 @@ impl Volume {
     pub(crate) fn namespace(&self) -> Option<&str> {
         self.claim.as_ref()?.namespace.as_deref()
     }
+}
+
+/// The deleted volume whose backups `volume` gets while it has none of its own.
+///
+/// They expire as any deleted volume's, so a claim that opts out of backups cannot count on them.
+pub(crate) fn former_volume(
+    volume: &PersistentVolume,
+    claim: Option<&PersistentVolumeClaim>,
+) -> Option<String> {
+    if claim.is_some_and(|claim| claim.meta.annotation(ENABLED) == Some("false")) {
+        return None;
+    }
+    local_path::former_volume(volume).map(str::to_owned)
 }
 
 /// What a version keeps of its claim; `None` if that is too large.
@@ -174,7 +187,9 @@ pub(crate) mod tests {
 
     pub(crate) fn volume(policy: &str, claim: Option<(&str, Value)>) -> Volume {
         let volume = json!({
-            "metadata": {"name": "pvc-1", "annotations": {local_path::NODE_ANNOTATION: "n1"}},
+            "metadata": {"name": "pvc-1", "annotations": {
+                local_path::NODE_ANNOTATION: "n1", "orchestrator.local/former-volume": "pvc-0",
+            }},
             "spec": {
                 "local": {"path": "/data/storage/pvc-1_shop_db"},
                 "claimRef": {"namespace": "shop", "name": "db", "uid": "1"},
@@ -195,7 +210,9 @@ pub(crate) mod tests {
         let with = |annotations| volume("Delete", Some(("1", annotations)));
         let plain = with(json!({}));
         assert!(!plain.is_excluded && plain.pause == Ok(PAUSE_DEFAULT));
-        assert!(with(json!({ENABLED: "false"})).is_excluded);
+        assert!(plain.backup_names().eq(["pvc-1", "pvc-0"]));
+        let opted_out = with(json!({ENABLED: "false"}));
+        assert!(opted_out.is_excluded && opted_out.backup_names().eq(["pvc-1"]));
         assert_eq!(with(json!({PAUSE: "30s"})).pause, Ok(Duration::from_secs(30)));
         for wrong in [json!({PAUSE: "0s"}), json!({PAUSE: "2m"}), json!({ENABLED: "no"})] {
             let volume = with(wrong);

@@ -10,10 +10,10 @@ use api::volume_requests::{
 };
 use api::{Key, Object};
 use backup_state::catalog::{self, Entry, Files, Version};
-use controller_runtime::local_path;
 use registry::Subresource;
 
 use crate::backup::Sources;
+use crate::backup::volume::former_volume;
 use crate::mover::choose::{self, Wanted};
 use crate::mover::copy::{backup_failure, name_of};
 use crate::mover::facts::is_ready;
@@ -289,19 +289,16 @@ impl Mover {
             volume.name.clone()
         };
 
-        // A claim that has opted out of backups starts empty, whatever it had before the trash.
-        let former = if self.may_start_empty(volume, request) {
-            None
-        } else {
-            self.view(&present).and_then(|it| local_path::former_volume(&it).map(str::to_owned))
-        };
+        let source = self.view(&present).unwrap_or_default();
+        let former = former_volume(&source, self.claims.get(&claim).as_deref());
 
         // The annotation tells of the cluster's own location.
         let shown =
             if request.location.is_none() { view.meta.annotation(LAST_BACKUP) } else { None };
         Wanted {
-            former,
             volume: present,
+            created: source.meta.created.unwrap_or_default(),
+            former,
             // An earlier claim of this name may be another team's, so only a user can ask for it.
             claim: (request.action == Action::Restore).then(|| claim.to_string()),
             shown: shown.and_then(api::time::parse),

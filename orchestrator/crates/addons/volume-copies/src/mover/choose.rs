@@ -20,6 +20,8 @@ const BINDING_PREFIXES: [&str; 3] =
 pub(super) struct Wanted {
     /// Its present PersistentVolume.
     pub(super) volume: String,
+    /// When `volume` was made.
+    pub(super) created: Timestamp,
     /// The deleted volume whose files `volume` took from the trash.
     pub(super) former: Option<String>,
     /// Its `NAMESPACE/NAME`, if the versions of its earlier volumes count too.
@@ -35,6 +37,19 @@ impl Wanted {
         files.volume == self.volume
             || self.former.as_ref() == Some(&files.volume)
             || (self.claim.is_some() && files.claim == self.claim)
+    }
+
+    /// The last of `versions` with the files that the claim had `at` that time, or has now.
+    fn newest<'a>(&self, versions: &[Version<'a>], at: Option<Timestamp>) -> Option<Version<'a>> {
+        let of = |volume: &str| catalog::newest_for(versions, volume, None);
+        let of_former = || of(self.former.as_ref()?);
+        let of_name = || catalog::newest_for(versions, &self.volume, self.claim.as_deref());
+        // While the files were in the trash, a namesake may have had the claim's name.
+        if at.is_some_and(|at| at < self.created) {
+            of_name().or_else(of_former)
+        } else {
+            of(&self.volume).or_else(of_former).or_else(of_name)
+        }
     }
 }
 
@@ -56,9 +71,7 @@ pub(super) fn version<'a>(
     let latest_time = listed.map(|(entry, _)| entry.time).max();
 
     let usable = catalog::restorable(in_time());
-    let newest = catalog::newest_for(&usable, &wanted.volume, wanted.claim.as_deref());
-    let of_former = || catalog::newest_for(&usable, wanted.former.as_ref()?, None);
-    let Some(newest) = newest.or_else(of_former) else {
+    let Some(newest) = wanted.newest(&usable, request.at) else {
         let when = request.at.map(|at| format!(" at or before {at:.0}")).unwrap_or_default();
         let sound = if latest_time.is_some() { " that is whole and undamaged" } else { "" };
         return Err(format!("no backup{when}{sound}"));
@@ -207,9 +220,13 @@ mod tests {
             (20, "namesake", "a-other", None),
             (30, "own", "a-new", None),
         ]);
-        let wanted = Wanted { former: Some("a-old".into()), claim: None, ..wanted("a-new") };
-        let at_time = |before| chosen(&entries, &wanted, None, before);
-        assert_eq!([Some(29), Some(30)].map(at_time), [Some("former"), Some("own")]);
+        let restore = Wanted { former: Some("a-old".into()), created: at(25), ..wanted("a-new") };
+        let at_time = |before| chosen(&entries, &restore, None, Some(before)).unwrap();
+        assert_eq!([19, 24, 25, 30].map(at_time), ["former", "namesake", "former", "own"]);
+        assert_eq!(chosen(&entries[..2], &restore, None, None), Some("former"));
+
+        let recovery = Wanted { claim: None, ..restore };
+        assert_eq!(chosen(&entries, &recovery, None, Some(24)), Some("former"));
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl Volumes {
         let registry = Registry::new(store.clone(), registry::Config::default());
         let ours = volumes(&registry).await?;
         // A volume from the trash that has no backup yet gets its former volume's.
-        for volume in ours.iter().filter(|volume| !volume.is_excluded) {
+        for volume in &ours {
             let saved = volume.backup_names().find(|name| record.versions.contains_key(*name));
             let Some(saved) = saved else { continue };
             record.versions.insert(volume.name.clone(), record.versions[saved].clone());
