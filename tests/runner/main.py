@@ -24,6 +24,7 @@ SKIPPED = TARGET / "skipped.txt"
 TIMES = TARGET / "times.txt"
 
 CANNOT_RUN_HERE = 3
+NO_CAPTURE = frozenset({"--nocapture", "--no-capture"})
 SUITE_FILTERS = suite_filters()
 
 
@@ -85,6 +86,9 @@ class Run:
         given = option.search(harness)
         self.threads = int(given[1]) if given else len(os.sched_getaffinity(0)) * 3 // 2
         self.harness = shlex.split(option.sub("", harness))
+        # nextest refuses these when it lists tests. With them, it runs one test at a time.
+        self.shows_output = not NO_CAPTURE.isdisjoint(self.harness)
+        self.harness = [word for word in self.harness if word not in NO_CAPTURE]
 
         # The suites' tests are ignored ones, so `select` must leave out the others.
         self.wants_ignored = bool({"--ignored", "--include-ignored"}.intersection(self.harness))
@@ -152,9 +156,8 @@ class Run:
         if given:
             variables |= {"TESTS_GIVEN_BINARIES": str(given), "TESTS_BUILT_BINARIES": str(built)}
 
-        self.failed += build.run(
-            tests, [f"--test-threads={self.threads}", "--", *self.harness], variables
-        )
+        pace = "--no-capture" if self.shows_output else f"--test-threads={self.threads}"
+        self.failed += build.run(tests, [pace, "--", *self.harness], variables)
         if given:
             check_binaries_in_place(given, built)
 
