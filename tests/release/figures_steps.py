@@ -65,7 +65,6 @@ SIZE = 'store-size "$BIN/store" "$BIN/load" --members 1'
 MOVE = 'move "$BIN/store" "$TESTS_TOOLS/etcd-3.7" "$TESTS_TOOLS/etcdutl-3.7"'
 ONE_WAY = f"{MOVE} --prepare 3 --one-way"
 MILLION = f"{ONE_WAY} --keys 1000000 --value-bytes 100"
-LARGE = "performance.md#a-large-database"
 BACKUP = "performance.md#the-continuous-backup"
 MOVING = "performance.md#moving-from-etcd"
 
@@ -84,13 +83,9 @@ STORE = (
     store("move", 1, MOVING, MOVE),
     store("move-prepared", 1, MOVING, f"{MOVE} --prepare 3"),
     store("move-leased", 1, MOVING, f"{MOVE} --prepare 3 --leased"),
-    store("move-100-leases", 1, MOVING, f"{ONE_WAY} --keys 100000 --leased"),
-    store("move-30000-leases", 2, MOVING, f"{ONE_WAY} --keys 100000 --leased 30000"),
-    store("move-1m", 4, MOVING, f"{MILLION} --compact"),
     store("move-1m-leased", 4, MOVING, f"{MILLION} --leased"),
     store("move-2-gb", 8, MOVING, f"{ONE_WAY} --keys 500000 --value-bytes 4000"),
     store("delete", 1, "performance.md#large-deletes", f"{SIZE} --gigabytes 0.67 --value-size 100"),
-    store("30-gb", 20, LARGE, f"{SIZE} --gigabytes 30 --value-size 4000"),
 )
 
 OURS = '"$BIN/orchestrator"'
@@ -227,7 +222,6 @@ ORCHESTRATOR = (
         "python3 -B tests/release/figures_build.py",
     ),
     cluster("500-nodes", 3, SCALE, f"scale {OURS} {SMALL_CLUSTER}"),
-    cluster("watchers", 5, SCALE, f"scale {OURS} --watchers"),
     cluster("5000-nodes", 25, SCALE, f"scale {OURS}"),
 )
 
