@@ -69,7 +69,7 @@ BESIDE_KUBERNETES = Chart(
     (
         Panel("scheduling and roll-outs, s", "all jobs", "seconds"),
         Panel("CPU for a pod, ms", "all jobs", "each"),
-        Panel("resident memory, MB", "all jobs", "megabytes"),
+        Panel("resident memory, MiB", "all jobs", "megabytes"),
         Panel("create a Pod, CPU-µs", "create a Pod", "cpu"),
         Panel("first list of 5,000, CPU-ms", "the first list of 5,000", "cpu", 0.001),
         Panel("second list, CPU-ms", "the second list", "cpu", 0.001),
