@@ -304,9 +304,10 @@ impl Coverage<'_> {
             (None, None) => {
                 (self.unsaved_health(volume.created), "all its files would be lost".into())
             }
-            (Some((_, files)), None) if files.volume != volume.name => {
-                (self.unsaved_health(volume.created), "it came back from the trash since".into())
-            }
+            (Some((_, files)), None) if files.volume != volume.name => (
+                self.unsaved_health(volume.created),
+                "it came back from the trash, and has not been saved since".into(),
+            ),
             (Some((entry, _)), None)
                 if schedules.iter().any(|it| self.is_overdue(entry, it.as_ref())) =>
             {

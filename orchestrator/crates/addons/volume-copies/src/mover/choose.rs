@@ -44,11 +44,14 @@ impl Wanted {
         let of = |volume: &str| catalog::newest_for(versions, volume, None);
         let of_former = || of(self.former.as_ref()?);
         let of_name = || catalog::newest_for(versions, &self.volume, self.claim.as_deref());
-        // While the files were in the trash, a namesake may have had the claim's name.
         if at.is_some_and(|at| at < self.created) {
+            // Before `volume` was made, the claim was whichever had the name.
             of_name().or_else(of_former)
+        } else if self.former.is_some() {
+            // While the files were in the trash, another claim may have had the name.
+            of(&self.volume).or_else(of_former)
         } else {
-            of(&self.volume).or_else(of_former).or_else(of_name)
+            of(&self.volume).or_else(of_name)
         }
     }
 }
@@ -224,6 +227,7 @@ mod tests {
         let at_time = |before| chosen(&entries, &restore, None, Some(before)).unwrap();
         assert_eq!([19, 24, 25, 30].map(at_time), ["former", "namesake", "former", "own"]);
         assert_eq!(chosen(&entries[..2], &restore, None, None), Some("former"));
+        assert_eq!(chosen(&entries[1..2], &restore, None, None), None);
 
         let recovery = Wanted { claim: None, ..restore };
         assert_eq!(chosen(&entries, &recovery, None, Some(24)), Some("former"));
