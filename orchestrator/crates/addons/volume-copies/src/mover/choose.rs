@@ -39,19 +39,20 @@ impl Wanted {
             || (self.claim.is_some() && files.claim == self.claim)
     }
 
-    /// The last of `versions` with the files that the claim had `at` that time, or has now.
-    fn newest<'a>(&self, versions: &[Version<'a>], at: Option<Timestamp>) -> Option<Version<'a>> {
+    /// The last of `versions` with the files that the claim had at the request's time.
+    fn newest<'a>(&self, versions: &[Version<'a>], request: &Request) -> Option<Version<'a>> {
         let of = |volume: &str| catalog::newest_for(versions, volume, None);
         let of_former = || of(self.former.as_ref()?);
         let of_name = || catalog::newest_for(versions, &self.volume, self.claim.as_deref());
-        if at.is_some_and(|at| at < self.created) {
+        if request.at.is_some_and(|at| at < self.created) {
             // Before `volume` was made, the claim was whichever had the name.
             of_name().or_else(of_former)
-        } else if self.former.is_some() {
+        } else if self.former.is_some() && request.location.is_none() {
             // While the files were in the trash, another claim may have had the name.
             of(&self.volume).or_else(of_former)
         } else {
-            of(&self.volume).or_else(of_name)
+            // Another cluster's location knows the claim by its name alone.
+            of(&self.volume).or_else(of_former).or_else(of_name)
         }
     }
 }
@@ -74,9 +75,10 @@ pub(super) fn version<'a>(
     let latest_time = listed.map(|(entry, _)| entry.time).max();
 
     let usable = catalog::restorable(in_time());
-    let Some(newest) = wanted.newest(&usable, request.at) else {
+    let Some(newest) = wanted.newest(&usable, request) else {
         let when = request.at.map(|at| format!(" at or before {at:.0}")).unwrap_or_default();
-        let sound = if latest_time.is_some() { " that is whole and undamaged" } else { "" };
+        let is_damaged = wanted.newest(&in_time().collect::<Vec<_>>(), request).is_some();
+        let sound = if is_damaged { " that is whole and undamaged" } else { "" };
         return Err(format!("no backup{when}{sound}"));
     };
 
@@ -227,7 +229,12 @@ mod tests {
         let at_time = |before| chosen(&entries, &restore, None, Some(before)).unwrap();
         assert_eq!([19, 24, 25, 30].map(at_time), ["former", "namesake", "former", "own"]);
         assert_eq!(chosen(&entries[..2], &restore, None, None), Some("former"));
-        assert_eq!(chosen(&entries[1..2], &restore, None, None), None);
+
+        let own = Request { action: Action::Restore, ..Request::default() };
+        let foreign = Request { location: Some("s3://backups/prod".into()), ..own.clone() };
+        let namesake = |request| version(&entries[1..2], &restore, request).map(|(_, it)| &*it.id);
+        assert_eq!(namesake(&own), Err("no backup".into()));
+        assert_eq!(namesake(&foreign), Ok("namesake"));
 
         let recovery = Wanted { claim: None, ..restore };
         assert_eq!(chosen(&entries, &recovery, None, Some(24)), Some("former"));
